@@ -30,11 +30,7 @@ impl Controller for EphemeralVolumeController {
                 change.differs(Object::uid) && pod_claims(change.object).any(|claim| claim.is_ephemeral)
             })
             .maps::<PersistentVolumeClaim>(|_, change| {
-                change
-                    .cache
-                    .referring_to::<Pod>(&change.key())
-                    .map(|pod| Key::of_meta(&pod.metadata))
-                    .collect()
+                change.cache.referring_to::<Pod>(&change.key()).map(|pod| pod.key()).collect()
             })
             .when(|change| change.differs(Object::uid));
     }

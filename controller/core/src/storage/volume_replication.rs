@@ -104,7 +104,7 @@ impl Controller for VolumeReplicationController {
             group.advance(&mut nodes);
             volumes.append(&mut group.volumes);
         }
-        *timers = nodes.take_timers();
+        *timers = std::mem::take(&mut nodes.timers);
 
         let mut writes = match assignments::writes(&volumes, &tracked.nodes, &mut nodes, cx.live_reads) {
             Ok(writes) => writes,

@@ -43,17 +43,13 @@ impl Claim {
 
     /// Returns the claims in the status of a Service. Addresses of other controllers count too.
     pub fn observed(service: &Service) -> BTreeSet<Claim> {
-        match AddressSource::of(service) {
-            Some(AddressSource::Nodes) => assigned_ports(service)
-                .map(|(protocol, number)| Claim::port_of(service, (protocol.to_owned(), number)))
-                .collect(),
-            _ => {
-                let ports: Vec<Port> =
-                    assigned_ports(service).map(|(protocol, port)| (protocol.to_owned(), port)).collect();
-                let addresses = ingress(service).iter().filter_map(ingress_address);
-                addresses.flat_map(|address| Claim::of_address(address, &ports)).collect()
-            }
+        let ports: Vec<Port> =
+            assigned_ports(service).map(|(protocol, port)| (protocol.to_owned(), port)).collect();
+        if AddressSource::of(service) == Some(AddressSource::Nodes) {
+            return ports.into_iter().map(|port| Claim::port_of(service, port)).collect();
         }
+        let addresses = ingress(service).iter().filter_map(ingress_address);
+        addresses.flat_map(|address| Claim::of_address(address, &ports)).collect()
     }
 
     /// Returns the claims for an address of a Service's own, with these ports.

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use api_typed::load_balancer::{
-    AddressSource, MAX_PORTS, NODE_PORTS, RESERVED_PORTS, has_local_policy, host_address, ingress, is_gateway,
+    AddressSource, MAX_PORTS, NODE_PORTS, RESERVED_PORTS, has_local_policy, host_address, ingress,
+    ingress_address, is_gateway,
 };
 use api_typed::object::Object as _;
 use api_typed::service::ip_families;
@@ -235,8 +236,7 @@ impl Request<'_> {
         addresses = IpFamily::ALL.into_iter().filter(is_served).flat_map(of_family).copied().collect();
         // The ports are stored with the addresses, and must not go to another Service while all nodes restart.
         if addresses.is_empty() && AddressSource::of(self.service) == Some(AddressSource::Nodes) {
-            addresses
-                .extend(ingress(self.service).iter().filter_map(|it| it.ip.as_ref()?.parse::<IpAddr>().ok()));
+            addresses.extend(ingress(self.service).iter().filter_map(ingress_address));
         }
         if addresses.is_empty() && !has_ready_node {
             return Err(AddressError::NoReadyNode);

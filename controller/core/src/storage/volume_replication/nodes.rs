@@ -28,6 +28,7 @@ pub(super) struct Timers {
 pub(super) struct Nodes<'a> {
     pub cache: Cache<'a>,
     pub now: MonotonicTime,
+    /// Timers for the next reconcile. Those of conditions that this one has not found have ended.
     pub timers: Timers,
     /// Space that the replicas need which this reconcile has placed, by node.
     pub placed_bytes: BTreeMap<String, u64>,
@@ -70,11 +71,6 @@ impl<'a> Nodes<'a> {
     /// Returns whether a node can have the assignments of so many further volumes.
     pub fn can_assign(&self, name: &str, count: usize) -> bool {
         count == 0 || self.assigned.get(name).unwrap_or(&0) + count <= MAX_VOLUMES
-    }
-
-    /// Returns the timers for the next reconcile. Those of conditions that this one has not found have ended.
-    pub fn take_timers(&mut self) -> Timers {
-        std::mem::take(&mut self.timers)
     }
 
     pub fn get(&self, name: &str) -> Option<&'a Node> {
