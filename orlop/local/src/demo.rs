@@ -11,21 +11,14 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use clap::{Args as _, Command, FromArgMatches as _};
 use futures::future::LocalBoxFuture;
 
 use crate::stop_signals::StopSignals;
-use crate::up::{LocalCluster, RuntimeKind, UpArgs};
-use agent::HostArgs;
+use crate::up::{LocalCluster, UpArgs};
 use cluster::DemoCluster;
 use config::data_dir::DataDir;
 use report::DemoReport;
-use server::audit::AuditArgs;
-use server::node_lifecycle_args::NodeLifecycleArgs;
-use server::oidc::OidcArgs;
-use server::scheduled_backups::ScheduledBackupArgs;
-use server::scheduling_args::SchedulingArgs;
-use server::service_args::ServiceArgs;
-use server::toleration_args::TolerationArgs;
 
 /// Number of nodes.
 const NODES: usize = 3;
@@ -40,21 +33,7 @@ async fn run_demo() -> Result<bool> {
         .prefix("orlop-demo-")
         .tempdir()
         .context("creating a temporary data directory")?;
-    let arguments = UpArgs {
-        nodes: NODES,
-        servers: 1,
-        data_dir: Some(folder.path().to_owned()),
-        port: free_port()?,
-        runtime: RuntimeKind::Embedded,
-        host: HostArgs::default(),
-        services: ServiceArgs::default(),
-        node_lifecycle: NodeLifecycleArgs::default(),
-        tolerations: TolerationArgs::default(),
-        scheduling: SchedulingArgs::default(),
-        oidc: OidcArgs::default(),
-        audit: AuditArgs::default(),
-        backups: ScheduledBackupArgs::default(),
-    };
+    let arguments = up_arguments(folder.path())?;
     let before = HostSnapshot::now()?;
     let mut report = DemoReport::new();
     let mut signals = StopSignals::new()?;
@@ -106,8 +85,13 @@ async fn stop_at_once(cluster: LocalCluster) -> Result<()> {
     cluster.stop().await
 }
 
-fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("finding a free port")?.local_addr()?.port())
+/// Returns the defaults of `orlop up`, with [`NODES`] nodes and a free port.
+fn up_arguments(data_dir: &Path) -> Result<UpArgs> {
+    let port =
+        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("finding a free port")?.local_addr()?.port();
+    let line = [Path::new("--data-dir"), data_dir];
+    let matches = UpArgs::augment_args(Command::new("up").no_binary_name(true)).try_get_matches_from(line)?;
+    Ok(UpArgs { nodes: NODES, port, ..UpArgs::from_arg_matches(&matches)? })
 }
 
 /// Network links and routes of this host, to find what a cluster left behind.

@@ -51,19 +51,6 @@ impl NodeLifecycleArgs {
     }
 }
 
-impl Default for NodeLifecycleArgs {
-    fn default() -> Self {
-        Self {
-            node_monitor_grace_period: DEFAULT.node_monitor_grace_period,
-            node_startup_grace_period: DEFAULT.node_startup_grace_period,
-            node_eviction_rate: DEFAULT.node_eviction_rate,
-            secondary_node_eviction_rate: DEFAULT.secondary_node_eviction_rate,
-            large_cluster_size_threshold: DEFAULT.large_cluster_size_threshold,
-            unhealthy_zone_threshold: DEFAULT.unhealthy_zone_threshold,
-        }
-    }
-}
-
 fn grace_period(text: &str) -> Result<Duration, &'static str> {
     let duration = units_core::parse_signed_duration(text)
         .ok_or("expected a duration with a unit, such as 40s or 2m")?;
@@ -100,7 +87,6 @@ mod tests {
     #[test]
     fn each_flag_sets_its_option() {
         assert_eq!(parse(&[]), Some(DEFAULT));
-        assert_eq!(NodeLifecycleArgs::default().options(), DEFAULT);
         let flags = [
             "--node-monitor-grace-period=1m30s",
             "--node-startup-grace-period=5s",

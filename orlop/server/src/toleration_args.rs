@@ -29,15 +29,6 @@ impl TolerationArgs {
     }
 }
 
-impl Default for TolerationArgs {
-    fn default() -> Self {
-        Self {
-            default_not_ready_toleration_seconds: DEFAULT_TOLERATION_SECONDS,
-            default_unreachable_toleration_seconds: DEFAULT_TOLERATION_SECONDS,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
