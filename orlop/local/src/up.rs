@@ -34,14 +34,8 @@ use config::data_dir::{self, DataDir};
 use config::lock_file;
 use control_plane::LocalControlPlane;
 use nodes::AgentSupervisor;
-use server::audit::AuditArgs;
-use server::node_lifecycle_args::NodeLifecycleArgs;
-use server::oidc::OidcArgs;
-use server::scheduled_backups::ScheduledBackupArgs;
-use server::scheduling_args::SchedulingArgs;
+use server::control_plane_args::ControlPlaneArgs;
 use server::server_config::ServerConfig;
-use server::service_args::ServiceArgs;
-use server::toleration_args::TolerationArgs;
 use servers::ServerSupervisor;
 
 /// Time to wait for processes of a killed `orlop up` to exit. Longer than their own stop timeout.
@@ -78,27 +72,9 @@ pub struct UpArgs {
     /// Flags for the nodes' agents.
     #[command(flatten)]
     pub host: HostArgs,
-    /// Flags for Services.
+    /// Flags of the control plane.
     #[command(flatten)]
-    pub services: ServiceArgs,
-    /// OpenID Connect flags.
-    #[command(flatten)]
-    pub oidc: OidcArgs,
-    /// Flags of the scheduler.
-    #[command(flatten)]
-    pub scheduling: SchedulingArgs,
-    /// Flags for nodes that fail.
-    #[command(flatten)]
-    pub node_lifecycle: NodeLifecycleArgs,
-    /// Flags for the default tolerations of pods.
-    #[command(flatten)]
-    pub tolerations: TolerationArgs,
-    /// Audit log flags.
-    #[command(flatten)]
-    pub audit: AuditArgs,
-    /// Flags for scheduled backups.
-    #[command(flatten)]
-    pub backups: ScheduledBackupArgs,
+    pub plane: ControlPlaneArgs,
 }
 
 /// Container runtime of the nodes.
@@ -287,17 +263,17 @@ impl LocalCluster {
         let namespaces = local_network.as_ref().map_or(&[][..], |local_network| &local_network.nodes);
         let (server_namespaces, node_namespaces) = namespaces.split_at(servers.len());
 
-        let audit = arguments.audit.options()?;
+        // Separate servers would only log an invalid policy, and be restarted.
+        arguments.plane.audit.options()?;
         if let Some(local_network) = &local_network {
-            pool_routes::add(local_network, &arguments.services.load_balancer).await?;
+            pool_routes::add(local_network, &arguments.plane.services.load_balancer).await?;
         }
 
         let plane = if servers.is_empty() {
-            LocalControlPlane::in_process(&layout, local_network.as_ref(), arguments, &networks, audit)
-                .await?
+            LocalControlPlane::in_process(&layout, local_network.as_ref(), arguments, &networks).await?
         } else {
             anyhow::ensure!(
-                !arguments.audit.uses_stdout(),
+                !arguments.plane.audit.uses_stdout(),
                 "with --servers, --audit-log-path must be a file"
             );
             LocalControlPlane::Subprocesses(

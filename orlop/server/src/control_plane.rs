@@ -5,13 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use apiserver::AuditOptions;
-use apiserver::oidc::OidcIssuer;
 use apiserver::pki::{CertificateAuthority, kubeconfig, write_private};
 use apiserver::{PeerConnector, Server, User};
 use client::Client;
 use client::clock::WALL_CLOCK_INTERVAL;
-use controller::NodeLifecycleOptions;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use jiff::{SignedDuration, Timestamp};
 use store::{InitialCluster, Role, Store};
@@ -19,12 +16,9 @@ use store_core::crypt::EncryptionKey;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::control_plane_args::ControlPlaneArgs;
 use crate::leader_components::{DisabledComponents, LeaderComponents, controller_roles, in_process_client};
 use crate::peer_discovery::PeerDiscovery;
-use crate::scheduled_backups::ScheduledBackupArgs;
-use crate::scheduling_args::SchedulingArgs;
-use crate::service_args::ServiceArgs;
-use crate::toleration_args::TolerationArgs;
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::DataDir;
 
@@ -63,24 +57,12 @@ pub struct ControlPlaneConfig {
     pub tls_names: Vec<String>,
     /// CIDRs and DNS of the cluster.
     pub networks: ClusterNetwork,
-    /// Addresses that Services can have outside the cluster.
-    pub services: ServiceArgs,
-    /// Tolerations that pods get by default.
-    pub tolerations: TolerationArgs,
-    /// OpenID Connect issuers whose ID tokens are accepted.
-    pub issuers: Vec<OidcIssuer>,
-    /// Audit log; `None` if there is none.
-    pub audit: Option<AuditOptions>,
-    /// Settings of the node lifecycle controller.
-    pub node_lifecycle: NodeLifecycleOptions,
     /// Components that run as separate processes.
     pub disabled: DisabledComponents,
-    /// Flags of the scheduler.
-    pub scheduling: SchedulingArgs,
     /// Directory with manifests to apply; created if it does not exist.
     pub manifests: PathBuf,
-    /// Flags for scheduled backups.
-    pub backups: ScheduledBackupArgs,
+    /// Flags of the components.
+    pub flags: ControlPlaneArgs,
 }
 
 /// Running control plane.
@@ -102,13 +84,15 @@ impl ControlPlane {
     }
 
     async fn start_components(options: ControlPlaneConfig) -> Result<ControlPlane> {
-        let ControlPlaneConfig { layout, member, networks, disabled, manifests, .. } = options;
-        let load_balancer = options.services.load_balancer.options(&networks)?;
+        let ControlPlaneConfig { layout, member, networks, disabled, manifests, flags, .. } = options;
+        let issuers = flags.oidc.issuers()?;
+        let audit = flags.audit.options()?;
+        let load_balancer = flags.services.load_balancer.options(&networks)?;
 
         let ca = load_ca(&layout, &networks)?;
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &options.start;
         let identity = format!("{name}_{member}");
-        let mut backups = options.backups.commands(name, member, layout.kubeconfig());
+        let mut backups = flags.backups.commands(name, member, layout.kubeconfig());
         backups.is_read_only = networks.is_test();
         let store = open_store(&layout, &ca, member, options.start, options.member_addresses).await?;
         if let Some(discovery) = options.discovery {
@@ -124,10 +108,10 @@ impl ControlPlane {
         server_options.config.advertise = options.advertise.iter().map(|at| (at.ip(), at.port())).collect();
         server_options.tls_names = [options.tls_names, vec![options.url.ip().to_string()]].concat();
         set_networks(&mut server_options, &networks)?;
-        server_options.config.allowed_external_ips = options.services.allow_external_ips;
-        options.tolerations.apply(&mut server_options.config);
-        server_options.issuers = options.issuers;
-        server_options.audit = options.audit;
+        server_options.config.allowed_external_ips = flags.services.allow_external_ips;
+        flags.tolerations.apply(&mut server_options.config);
+        server_options.issuers = issuers;
+        server_options.audit = audit;
         server_options.needs_node_leases = disabled.disable_controller;
         server_options.binaries_dir = Some(upgrade::binaries_dir(layout.root()));
         server_options.backup_runner = Some(backups.runner());
@@ -145,12 +129,12 @@ impl ControlPlane {
             registry: server.registry().clone(),
             ca: ca.clone(),
             networks,
-            node_lifecycle: options.node_lifecycle,
+            node_lifecycle: flags.node_lifecycle.options(),
             load_balancer,
             identity,
             raft_leader: store.leadership(),
             disabled,
-            scheduling: options.scheduling,
+            scheduling: flags.scheduling,
             manifests,
             backups,
         };
@@ -206,12 +190,6 @@ fn set_networks(options: &mut apiserver::ServerOptions, networks: &ClusterNetwor
     Ok(())
 }
 
-/// Returns the limits that fit the memory and the file descriptors of this process.
-fn connection_limits() -> apiserver::ConnectionLimits {
-    let memory_bytes = config::resource_limits::memory_bytes();
-    apiserver::ConnectionLimits::for_process(memory_bytes, config::resource_limits::open_files())
-}
-
 /// Starts the task of the components. The returned token is cancelled when that task ends, also by a panic.
 fn spawn_components(
     components: LeaderComponents,
@@ -228,11 +206,10 @@ fn spawn_components(
 
 fn set_options_without_flags(options: &mut apiserver::ServerOptions) -> Result<()> {
     options.config.component_roles = controller_roles();
-    options.limits = connection_limits();
-    set_image_grace_period(options)
-}
+    let memory_bytes = config::resource_limits::memory_bytes();
+    options.limits =
+        apiserver::ConnectionLimits::for_process(memory_bytes, config::resource_limits::open_files());
 
-fn set_image_grace_period(options: &mut apiserver::ServerOptions) -> Result<()> {
     let Ok(text) = std::env::var(IMAGE_GRACE_VARIABLE) else { return Ok(()) };
     let seconds: u32 =
         text.parse().with_context(|| format!("{IMAGE_GRACE_VARIABLE} is not a number of seconds"))?;

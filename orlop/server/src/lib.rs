@@ -8,6 +8,7 @@ mod backup_checks;
 pub mod backup_commands;
 mod backup_metrics;
 pub mod control_plane;
+pub mod control_plane_args;
 mod informers;
 pub mod kubeconfig;
 pub mod leader_components;
@@ -52,19 +53,13 @@ use store::InitialCluster;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::audit::AuditArgs;
 use crate::control_plane::{ControlPlane, MemberAddresses};
+use crate::control_plane_args::ControlPlaneArgs;
 use crate::leader_components::DisabledComponents;
-use crate::node_lifecycle_args::NodeLifecycleArgs;
-use crate::oidc::OidcArgs;
 use crate::own_node::{OwnNode, OwnNodeArgs};
 use crate::peer_discovery::PeerDiscovery;
-use crate::scheduled_backups::ScheduledBackupArgs;
-use crate::scheduling_args::SchedulingArgs;
 use crate::server_address::AddressFlags;
 use crate::server_config::ServerConfig;
-use crate::service_args::ServiceArgs;
-use crate::toleration_args::TolerationArgs;
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::{self, DataDir};
 use config::lock_file;
@@ -116,34 +111,15 @@ pub struct ServerArgs {
     /// Components that run as separate processes.
     #[command(flatten)]
     pub disabled: DisabledComponents,
-    /// Flags of the scheduler.
-    #[command(flatten)]
-    #[serde(default)]
-    pub scheduling: SchedulingArgs,
     /// Network namespace to run in; set by `orlop up`.
     #[arg(skip)]
     pub netns: Option<PathBuf>,
     /// Directory with manifests to apply, instead of the one in the data directory; set by `orlop up`.
     #[arg(skip)]
     pub manifests: Option<PathBuf>,
-    /// Flags for Services.
+    /// Flags of the control plane.
     #[command(flatten)]
-    pub services: ServiceArgs,
-    /// OpenID Connect flags.
-    #[command(flatten)]
-    pub oidc: OidcArgs,
-    /// Flags for nodes that fail.
-    #[command(flatten)]
-    pub node_lifecycle: NodeLifecycleArgs,
-    /// Flags for the default tolerations of pods.
-    #[command(flatten)]
-    pub tolerations: TolerationArgs,
-    /// Audit log flags.
-    #[command(flatten)]
-    pub audit: AuditArgs,
-    /// Flags for scheduled backups.
-    #[command(flatten)]
-    pub backups: ScheduledBackupArgs,
+    pub plane: ControlPlaneArgs,
     /// Flags of the node on this host.
     #[command(flatten)]
     pub node: NodeArgs,
@@ -384,14 +360,8 @@ async fn start(
         url: arguments.local_address(),
         tls_names: arguments.tls_san.clone(),
         networks: file.networks.clone(),
-        services: arguments.services.clone(),
-        tolerations: arguments.tolerations,
-        issuers: arguments.oidc.issuers()?,
-        audit: arguments.audit.options()?,
-        node_lifecycle: arguments.node_lifecycle.options(),
         disabled: arguments.disabled,
-        scheduling: arguments.scheduling,
-        backups: arguments.backups.clone(),
+        flags: arguments.plane.clone(),
     })
     .await
 }

@@ -4,7 +4,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::Result;
-use apiserver::AuditOptions;
 use apiserver::User;
 use apiserver::pki::CertificateAuthority;
 use client::Client;
@@ -41,7 +40,6 @@ impl LocalControlPlane {
         network: Option<&LocalNetwork>,
         arguments: &UpArgs,
         networks: &ClusterNetwork,
-        audit: Option<AuditOptions>,
     ) -> Result<LocalControlPlane> {
         let port = arguments.port;
         let localhost = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
@@ -59,15 +57,9 @@ impl LocalControlPlane {
             url: localhost,
             tls_names: Vec::new(),
             networks: networks.clone(),
-            services: arguments.services.clone(),
-            tolerations: arguments.tolerations,
-            issuers: arguments.oidc.issuers()?,
-            audit,
-            node_lifecycle: arguments.node_lifecycle.options(),
             disabled: DisabledComponents::default(),
-            scheduling: arguments.scheduling,
             manifests: layout.manifests(),
-            backups: arguments.backups.clone(),
+            flags: arguments.plane.clone(),
         })
         .await?;
         Ok(LocalControlPlane::InProcess { server: Box::new(server), address })

@@ -26,6 +26,7 @@ use config::data_dir::DataDir;
 use hostfile::{Access, Durability};
 use server::ServerArgs;
 use server::control_plane;
+use server::control_plane_args::ControlPlaneArgs;
 use server::leader_components::DisabledComponents;
 use server::own_node::OwnNodeArgs;
 
@@ -154,15 +155,9 @@ impl ServerProcess {
             own_node: OwnNodeArgs { disable_agent: true, enable_agent: false },
             node: agent::NodeArgs::default(),
             disabled: DisabledComponents::default(),
-            scheduling: cluster.scheduling,
             netns: Some(netns.netns.clone()),
             manifests: Some(layout.manifests()),
-            services: cluster.services.clone(),
-            node_lifecycle: cluster.node_lifecycle,
-            tolerations: cluster.tolerations,
-            oidc: cluster.oidc.clone(),
-            audit: cluster.audit.for_server(&name),
-            backups: cluster.backups.clone(),
+            plane: ControlPlaneArgs { audit: cluster.plane.audit.for_server(&name), ..cluster.plane.clone() },
         };
         ServerProcess { name, dir, address, arguments }
     }
