@@ -4,11 +4,12 @@ use std::os::fd::AsFd;
 use std::process::Stdio;
 use std::time::Duration;
 
+use config::component::TerminationSignals;
 use futures::future::BoxFuture;
 use nodeagent_core::lifecycle::NodeStopReason;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::unix::pipe;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Line on stdin that tells the agent of a local cluster to stop its containers.
 pub const STOP: &str = "stop";
@@ -33,10 +34,8 @@ pub enum StopMode {
 pub enum StopRequests {
     /// Signals, for the agent of a host that has joined a cluster.
     Signals {
-        /// SIGINT.
-        interrupt: Signal,
-        /// SIGTERM.
-        terminate: Signal,
+        /// SIGINT and SIGTERM.
+        signals: TerminationSignals,
         /// Other reason to stop, such as a new address of the host.
         other: BoxFuture<'static, StopMode>,
     },
@@ -49,9 +48,7 @@ pub enum StopRequests {
 impl StopRequests {
     /// Handles signals. Also stops when `other` ends.
     pub fn from_signals(other: BoxFuture<'static, StopMode>) -> std::io::Result<StopRequests> {
-        let interrupt = signal(SignalKind::interrupt())?;
-        let terminate = signal(SignalKind::terminate())?;
-        Ok(StopRequests::Signals { interrupt, terminate, other })
+        Ok(StopRequests::Signals { signals: TerminationSignals::new()?, other })
     }
 
     /// Handles lines on stdin.
@@ -67,24 +64,23 @@ impl StopRequests {
 
     /// Adds a reason to restart. The agents of `orlop up` ignore it.
     pub(crate) fn or_restart(self, reason: BoxFuture<'static, ()>) -> StopRequests {
-        let StopRequests::Signals { interrupt, terminate, other } = self else { return self };
+        let StopRequests::Signals { signals, other } = self else { return self };
         let other = Box::pin(async move {
             tokio::select! {
                 mode = other => mode,
                 () = reason => StopMode::Restart,
             }
         });
-        StopRequests::Signals { interrupt, terminate, other }
+        StopRequests::Signals { signals, other }
     }
 
     /// Waits until this process is told to stop.
     pub async fn stop(&mut self) -> StopMode {
         match self {
-            StopRequests::Signals { interrupt, terminate, other } => {
+            StopRequests::Signals { signals, other } => {
                 tokio::select! {
                     biased;
-                    _ = interrupt.recv() => {}
-                    _ = terminate.recv() => {}
+                    () = signals.recv() => {}
                     mode = other => return mode,
                 }
                 match is_host_shutting_down().await {
@@ -102,19 +98,10 @@ impl StopRequests {
     /// Waits until this process is told to kill the containers that are still stopping.
     pub async fn kill(&mut self) {
         match self {
-            StopRequests::Signals { .. } => self.signal().await,
+            StopRequests::Signals { signals, .. } => signals.recv().await,
             // The end of the input means that the parent process was killed.
             StopRequests::Parent(lines) => {
                 while matches!(lines.next_line().await, Ok(Some(line)) if line != KILL) {}
-            }
-        }
-    }
-
-    async fn signal(&mut self) {
-        if let StopRequests::Signals { interrupt, terminate, .. } = self {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
             }
         }
     }

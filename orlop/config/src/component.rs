@@ -5,21 +5,43 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use client::Client;
 use futures::future::BoxFuture;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+
+/// SIGINT and SIGTERM, which tell a process to stop.
+pub struct TerminationSignals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+// === impl TerminationSignals ===
+
+impl TerminationSignals {
+    /// Handles the signals from now on.
+    ///
+    /// # Errors
+    /// When the signal handlers cannot be installed.
+    pub fn new() -> std::io::Result<Self> {
+        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
+    }
+
+    /// Waits for the next signal. If the future is dropped, no signal is lost.
+    pub async fn recv(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+        }
+    }
+}
 
 /// Cancels `stopping` on SIGINT or SIGTERM.
 ///
 /// # Errors
 /// When the signal handlers cannot be installed.
 pub fn stop_on_signal(stopping: CancellationToken) -> Result<()> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let mut signals = TerminationSignals::new()?;
     tokio::spawn(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        signals.recv().await;
         stopping.cancel();
     });
     Ok(())

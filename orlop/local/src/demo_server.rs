@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use config::component::TerminationSignals;
 use futures::future::LocalBoxFuture;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -48,8 +48,7 @@ async fn listen_and_serve(arguments: DemoServerArgs) -> Result<()> {
     if !arguments.probe.is_empty() {
         return probe(&arguments.probe, PROBE_TIMEOUT).await;
     }
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut signals = TerminationSignals::new()?;
     // In a pod, `::` includes IPv4. The second address is for kernels without IPv6.
     let addresses: [SocketAddr; 2] =
         [(Ipv6Addr::UNSPECIFIED, arguments.port).into(), (Ipv4Addr::UNSPECIFIED, arguments.port).into()];
@@ -69,8 +68,7 @@ async fn listen_and_serve(arguments: DemoServerArgs) -> Result<()> {
                 connections.spawn(serve(accepted?.0, response.clone(), stopping.clone()));
             }
             Some(_) = connections.join_next() => {}
-            _ = terminate.recv() => break,
-            _ = interrupt.recv() => break,
+            () = signals.recv() => break,
         }
     }
     stop.send_replace(true);

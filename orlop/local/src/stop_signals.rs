@@ -2,12 +2,12 @@
 
 use std::io::Result;
 
+use config::component::TerminationSignals;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// SIGINT, SIGTERM, and SIGHUP, which a closed terminal sends.
 pub struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
+    termination: TerminationSignals,
     /// `None` if the process ignores SIGHUP, as under `nohup`.
     hangup: Option<Signal>,
 }
@@ -22,23 +22,14 @@ impl StopSignals {
     pub fn new() -> Result<StopSignals> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let hangup = if ignores_hangup(&status) { None } else { Some(signal(SignalKind::hangup())?) };
-        let interrupt = signal(SignalKind::interrupt())?;
-        let terminate = signal(SignalKind::terminate())?;
-        Ok(StopSignals { interrupt, terminate, hangup })
+        Ok(StopSignals { termination: TerminationSignals::new()?, hangup })
     }
 
     /// Waits for the next signal.
     pub async fn recv(&mut self) {
-        let hangup = async {
-            match &mut self.hangup {
-                Some(hangup) => hangup.recv().await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            _ = hangup => {}
+            () = self.termination.recv() => {}
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => {}
         }
     }
 }

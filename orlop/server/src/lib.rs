@@ -45,12 +45,12 @@ use anyhow::{Context, Result, bail};
 use apiserver::node_names::server_node_user;
 use apiserver::pki::CertificateAuthority;
 use clap::Args;
+use config::component::TerminationSignals;
 use config::host::{hostname, own_address_towards, parse_servers};
 use config::restart::Restart;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 use store::InitialCluster;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::control_plane::{ControlPlane, MemberAddresses};
@@ -140,8 +140,7 @@ fn parse_tls_name(text: &str) -> Result<String> {
 
 /// Signals that stop a server.
 struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
+    signals: TerminationSignals,
     /// Whether `orlop up` has started this server. It then also stops when that process has exited.
     has_parent: bool,
 }
@@ -150,15 +149,12 @@ struct StopSignals {
 
 impl StopSignals {
     fn new(arguments: &ServerArgs) -> Result<StopSignals> {
-        let interrupt = signal(SignalKind::interrupt())?;
-        let terminate = signal(SignalKind::terminate())?;
-        Ok(StopSignals { interrupt, terminate, has_parent: arguments.netns.is_some() })
+        Ok(StopSignals { signals: TerminationSignals::new()?, has_parent: arguments.netns.is_some() })
     }
 
     async fn next(&mut self) {
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+            () = self.signals.recv() => {}
             () = parent_exit(), if self.has_parent => {}
         }
     }
