@@ -43,7 +43,7 @@ async fn run_demo() -> Result<bool> {
         report.finish();
         return Ok(false);
     };
-    let bridge = cluster.local_network().map(|network| network.bridge.clone()).unwrap_or_default();
+    let bridge = cluster.local_network.as_ref().map(|network| network.bridge.clone()).unwrap_or_default();
     let demo = DemoCluster::new(cluster)?;
     let interrupted = tokio::select! {
         () = steps::run_all(&demo, &mut report) => false,
@@ -75,13 +75,13 @@ async fn start(arguments: &UpArgs, ready: &mut Option<LocalCluster>) -> Result<S
         return Err(error);
     }
 
-    let kubeconfig = ready.insert(cluster).layout().kubeconfig();
+    let kubeconfig = ready.insert(cluster).layout.kubeconfig();
     Ok(format!("{NODES} nodes Ready; KUBECONFIG={}", kubeconfig.display()))
 }
 
 /// Stops the cluster without a grace period for its containers.
 async fn stop_at_once(cluster: LocalCluster) -> Result<()> {
-    cluster.nodes().kill_token().cancel();
+    cluster.nodes.kill_token().cancel();
     cluster.stop().await
 }
 

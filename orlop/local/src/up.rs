@@ -88,25 +88,15 @@ pub enum RuntimeKind {
 
 /// Running cluster in this process and its child processes.
 pub struct LocalCluster {
-    layout: DataDir,
+    /// Layout of the data directory.
+    pub(crate) layout: DataDir,
     /// Lock of the data directory.
     _lock: File,
     plane: LocalControlPlane,
-    nodes: AgentSupervisor,
-    local_network: Option<LocalNetwork>,
-    started: Instant,
-}
-
-/// Everything that is prepared on the host before the control plane starts.
-struct PreparedHost {
-    layout: DataDir,
-    lock: File,
-    /// Names of the servers that run as separate processes.
-    servers: Vec<String>,
-    /// Names of the nodes.
-    names: Vec<String>,
-    networks: ClusterNetwork,
-    local_network: Option<LocalNetwork>,
+    /// Supervisor of the nodes' agents.
+    pub(crate) nodes: AgentSupervisor,
+    /// Network of the nodes. Hollow nodes have none.
+    pub(crate) local_network: Option<LocalNetwork>,
     started: Instant,
 }
 
@@ -163,7 +153,7 @@ async fn run_cluster(arguments: UpArgs) -> Result<()> {
     tokio::select! {
         () = signals.recv() => {}
         () = ready => {}
-        () = reconcile_host_rules(cluster.local_network(), arguments.port) => {}
+        () = reconcile_host_rules(cluster.local_network.as_ref(), arguments.port) => {}
         () = cluster.plane.failed() => failed = true,
     }
 
@@ -180,7 +170,7 @@ async fn stop(cluster: LocalCluster, signals: &mut StopSignals) -> Result<()> {
     let print = |message: &str| drop(writeln!(std::io::stderr(), "{message}"));
     print("stopping");
 
-    let kill = cluster.nodes().kill_token();
+    let kill = cluster.nodes.kill_token();
     let stopped = cluster.stop();
     let hint = tokio::time::sleep(STOP_HINT_DELAY);
     tokio::pin!(stopped, hint);
@@ -241,65 +231,14 @@ impl LocalCluster {
             Some(create_network(&layout, &members, &networks, arguments.port).await?)
         };
 
-        let host = PreparedHost {
-            layout,
-            lock,
-            servers,
-            names,
-            networks,
-            local_network: local_network.clone(),
-            started,
-        };
-
-        let cluster = Self::start_on(host, arguments).await;
-        if let (Err(_), Some(local_network)) = (&cluster, &local_network) {
+        let running =
+            start_components(arguments, &layout, &networks, local_network.as_ref(), servers.len(), names)
+                .await;
+        if let (Err(_), Some(local_network)) = (&running, &local_network) {
             delete_network(local_network).await;
         }
-        cluster
-    }
-
-    async fn start_on(host: PreparedHost, arguments: &UpArgs) -> Result<LocalCluster> {
-        let PreparedHost { layout, lock, servers, names, networks, local_network, started } = host;
-        let namespaces = local_network.as_ref().map_or(&[][..], |local_network| &local_network.nodes);
-        let (server_namespaces, node_namespaces) = namespaces.split_at(servers.len());
-
-        // Separate servers would only log an invalid policy, and be restarted.
-        arguments.plane.audit.options()?;
-        if let Some(local_network) = &local_network {
-            pool_routes::add(local_network, &arguments.plane.services.load_balancer).await?;
-        }
-
-        let plane = if servers.is_empty() {
-            LocalControlPlane::in_process(&layout, local_network.as_ref(), arguments, &networks).await?
-        } else {
-            anyhow::ensure!(
-                !arguments.plane.audit.uses_stdout(),
-                "with --servers, --audit-log-path must be a file"
-            );
-            LocalControlPlane::Subprocesses(
-                ServerSupervisor::start(&layout, server_namespaces, arguments).await?,
-            )
-        };
-
-        let nodes = match (&local_network, arguments.runtime) {
-            (Some(local_network), RuntimeKind::Embedded) => AgentSupervisor::embedded(
-                &layout,
-                &plane,
-                &local_network.cluster,
-                node_namespaces,
-                &networks,
-                &arguments.host,
-            ),
-            _ => AgentSupervisor::hollow(&layout, &plane, names, &networks, &arguments.host),
-        };
-
-        match nodes {
-            Ok(nodes) => Ok(LocalCluster { layout, _lock: lock, plane, nodes, local_network, started }),
-            Err(error) => {
-                plane.stop().await;
-                Err(error)
-            }
-        }
+        let (plane, nodes) = running?;
+        Ok(LocalCluster { layout, _lock: lock, plane, nodes, local_network, started })
     }
 
     /// Waits until all nodes are Ready. Returns a message for the user.
@@ -354,21 +293,6 @@ impl LocalCluster {
         self.plane.administrator()
     }
 
-    /// Returns the supervisor of the nodes' agents.
-    pub fn nodes(&self) -> &AgentSupervisor {
-        &self.nodes
-    }
-
-    /// Returns the network of the nodes. Hollow nodes have none.
-    pub fn local_network(&self) -> Option<&LocalNetwork> {
-        self.local_network.as_ref()
-    }
-
-    /// Returns the layout of the data directory.
-    pub fn layout(&self) -> &DataDir {
-        &self.layout
-    }
-
     /// Stops and removes everything except the data directory.
     pub async fn stop(self) -> Result<()> {
         self.nodes.stop().await;
@@ -377,6 +301,48 @@ impl LocalCluster {
             delete_network(local_network).await;
         }
         Ok(())
+    }
+}
+
+/// Starts the control plane, with this number of separate server processes, and then the nodes `names`.
+async fn start_components(
+    arguments: &UpArgs,
+    layout: &DataDir,
+    networks: &ClusterNetwork,
+    local_network: Option<&LocalNetwork>,
+    subprocesses: usize,
+    names: Vec<String>,
+) -> Result<(LocalControlPlane, AgentSupervisor)> {
+    let namespaces = local_network.map_or(&[][..], |local_network| &local_network.nodes);
+    let (server_namespaces, node_namespaces) = namespaces.split_at(subprocesses);
+    // Separate servers would only log an invalid policy, and be restarted.
+    arguments.plane.audit.options()?;
+    if let Some(local_network) = local_network {
+        pool_routes::add(local_network, &arguments.plane.services.load_balancer).await?;
+    }
+
+    let plane = if subprocesses == 0 {
+        LocalControlPlane::in_process(layout, local_network, arguments, networks).await?
+    } else {
+        anyhow::ensure!(
+            !arguments.plane.audit.uses_stdout(),
+            "with --servers, --audit-log-path must be a file"
+        );
+        LocalControlPlane::Subprocesses(ServerSupervisor::start(layout, server_namespaces, arguments).await?)
+    };
+
+    let nodes = match arguments.runtime {
+        RuntimeKind::Embedded => {
+            AgentSupervisor::embedded(layout, &plane, node_namespaces, networks, &arguments.host)
+        }
+        RuntimeKind::Hollow => AgentSupervisor::hollow(layout, &plane, names, networks, &arguments.host),
+    };
+    match nodes {
+        Ok(nodes) => Ok((plane, nodes)),
+        Err(error) => {
+            plane.stop().await;
+            Err(error)
+        }
     }
 }
 

@@ -174,11 +174,8 @@ impl DemoCluster {
         let address =
             service.spec.and_then(|spec| spec.cluster_ip).context("the service has no cluster IP")?;
         let address: Ipv4Addr = address.parse()?;
-        let node = self
-            .cluster
-            .local_network()
-            .and_then(|network| network.nodes.first())
-            .context("the cluster has no nodes")?;
+        let node = self.cluster.local_network.as_ref().and_then(|network| network.nodes.first());
+        let node = node.context("the cluster has no nodes")?;
         Ok(LoadGenerator::start(node.netns.clone(), SocketAddr::from((address, 80))))
     }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use nix::sched::{CloneFlags, setns};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -103,8 +103,7 @@ impl LoadGenerator {
 async fn wait_for_first_response(target: SocketAddr, stop: &AtomicBool) {
     let deadline = Instant::now() + timeouts::scaled(FIRST_REQUEST_TIMEOUT);
     while !stop.load(Ordering::Relaxed) && Instant::now() < deadline {
-        if let Ok(Ok(_)) = tokio::time::timeout(timeouts::scaled(REQUEST_TIMEOUT), send_request(target)).await
-        {
+        if request_with_timeout(target).await.is_ok() {
             return;
         }
         tokio::time::sleep(REQUEST_INTERVAL).await;
@@ -113,44 +112,37 @@ async fn wait_for_first_response(target: SocketAddr, stop: &AtomicBool) {
 
 async fn client(target: SocketAddr, stop: Arc<AtomicBool>, stats: Arc<Mutex<LoadStats>>) {
     while !stop.load(Ordering::Relaxed) {
-        let outcome = tokio::time::timeout(timeouts::scaled(REQUEST_TIMEOUT), send_request(target)).await;
-        {
-            let mut stats = stats.lock();
-            let count = match outcome {
-                Ok(Ok(body)) => stats.responses.entry(body),
-                Ok(Err(error)) => stats.failures.entry(error.to_string()),
-                Err(_) => stats
-                    .failures
-                    .entry(format!("no response within {} s", timeouts::scaled(REQUEST_TIMEOUT).as_secs())),
-            };
-            *count.or_default() += 1;
+        match request_with_timeout(target).await {
+            Ok(body) => *stats.lock().responses.entry(body).or_default() += 1,
+            Err(error) => *stats.lock().failures.entry(error.to_string()).or_default() += 1,
         }
         tokio::time::sleep(REQUEST_INTERVAL).await;
     }
 }
 
+async fn request_with_timeout(target: SocketAddr) -> Result<String> {
+    let timeout = timeouts::scaled(REQUEST_TIMEOUT);
+    let response = tokio::time::timeout(timeout, send_request(target)).await;
+    response.map_err(|_| anyhow!("no response within {} s", timeout.as_secs()))?
+}
+
 /// Sends one request on a new connection. Returns the body if the status is 200.
-async fn send_request(target: SocketAddr) -> std::io::Result<String> {
+async fn send_request(target: SocketAddr) -> Result<String> {
     let mut stream = TcpStream::connect(target).await?;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").await?;
     let mut response = Vec::new();
     // The response ends after content-length bytes; do not wait until the server closes the connection.
     loop {
-        if stream.read_buf(&mut response).await? == 0 {
-            return Err(std::io::Error::new(
-                std::io::ErrorKind::UnexpectedEof,
-                "connection closed before the end of the response",
-            ));
-        }
+        let length = stream.read_buf(&mut response).await?;
+        ensure!(length > 0, "connection closed before the end of the response");
+
         let text = String::from_utf8_lossy(&response);
         let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
         let length =
             head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
         if length.is_some_and(|length| body.len() >= length) {
-            return match head.starts_with("HTTP/1.1 200") {
-                true => Ok(body.trim().to_owned()),
-                false => Err(std::io::Error::other(head.lines().next().unwrap_or_default().to_owned())),
-            };
+            ensure!(head.starts_with("HTTP/1.1 200"), "{}", head.lines().next().unwrap_or_default());
+            return Ok(body.trim().to_owned());
         }
     }
 }

@@ -277,7 +277,7 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
         pods.iter().filter(|(_, pod)| node_of(pod) == node).map(|(name, _)| name.as_str()).collect();
 
     // Cut the node off until its pods are replaced. It is reconnected even if that fails.
-    demo.cluster.nodes().partition(&node).await?;
+    demo.cluster.nodes.partition(&node).await?;
     let replaced = demo
         .wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "replacement pods on the other nodes", || {
             let pods = demo.pods_of("web");
@@ -285,7 +285,7 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
             (ready == 3).then_some(())
         })
         .await;
-    demo.cluster.nodes().reconnect(&node).await?;
+    demo.cluster.nodes.reconnect(&node).await?;
     replaced?;
 
     demo.wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "the node to become Ready again", || {

@@ -67,11 +67,10 @@ impl AgentProcess {
 }
 
 impl AgentSupervisor {
-    /// Starts one agent per network namespace. `cluster` is the ID of the cluster, for the names of cgroups.
+    /// Starts one agent per network namespace.
     pub fn embedded(
         layout: &DataDir,
         plane: &LocalControlPlane,
-        cluster: &str,
         namespaces: &[NodeNetns],
         networks: &ClusterNetwork,
         host: &HostArgs,
@@ -83,7 +82,7 @@ impl AgentSupervisor {
                 name: node.name.clone(),
                 address: node.ip.into(),
                 netns: Some(node.netns.clone()),
-                cgroup_root: format!("/orlop/{cluster}/{}", node.name),
+                cgroup_root: format!("/orlop/{}/{}", layout.cluster(), node.name),
                 state_dir: state_dir.clone(),
                 images: layout.images(),
             };
