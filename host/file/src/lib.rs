@@ -72,7 +72,18 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// Any other error of `outcome`.
 pub fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
-    outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    if_exists(outcome).map(drop)
+}
+
+/// Returns the result of an operation on a file or directory; `None` if that does not exist.
+///
+/// # Errors
+/// Any other error of `outcome`.
+pub fn if_exists<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
 }
 
 /// Returns the entries of a directory; none if it does not exist.
@@ -80,10 +91,7 @@ pub fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
 /// # Errors
 /// When the directory cannot be read.
 pub fn entries(dir: &Path) -> io::Result<Vec<std::fs::DirEntry>> {
-    match std::fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?.collect(),
-    }
+    if_exists(std::fs::read_dir(dir))?.into_iter().flatten().collect()
 }
 
 // === impl AtomicFile ===

@@ -64,14 +64,9 @@ pub fn list_replicas(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
 }
 
 fn list_in(dir: &Path) -> io::Result<Vec<LoopVolume>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-
     let mut volumes = Vec::new();
-    for entry in entries {
-        let path = entry?.path();
+    for entry in hostfile::entries(dir)? {
+        let path = entry.path();
         let content = Content::ALL.into_iter().find(|it| path.extension() == Some(it.extension().as_ref()));
         volumes.extend(content.map(|content| LoopVolume { path, content }));
     }
@@ -109,10 +104,7 @@ impl LoopVolume {
 
     /// Returns the size in bytes. `None` if the volume does not exist.
     pub fn size(&self) -> io::Result<Option<u64>> {
-        match fs::metadata(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            metadata => Ok(Some(metadata?.len())),
-        }
+        Ok(hostfile::if_exists(fs::metadata(&self.path))?.map(|metadata| metadata.len()))
     }
 
     /// Returns whether a loop device has the file, which must exist.
@@ -205,10 +197,8 @@ impl LoopVolume {
     /// `ResourceBusy` while it is attached.
     pub fn delete(&self) -> io::Result<()> {
         for path in [self.path.with_extension(PARTIAL), self.path.clone()] {
-            let _locked = match File::open(&path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                file => lock(file?)?,
-            };
+            let Some(file) = hostfile::if_exists(File::open(&path))? else { continue };
+            let _locked = lock(file)?;
             fs::remove_file(path)?;
             File::open(self.dir())?.sync_all()?;
         }

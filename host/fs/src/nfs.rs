@@ -66,10 +66,8 @@ pub fn is_supported(role: Role) -> io::Result<bool> {
     }
 
     let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    match fs::read_to_string(format!("/lib/modules/{}/modules.dep", release.trim())) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        modules => Ok(modules?.contains(module)),
-    }
+    let modules = fs::read_to_string(format!("/lib/modules/{}/modules.dep", release.trim()));
+    Ok(hostfile::if_exists(modules)?.is_some_and(|modules| modules.contains(module)))
 }
 
 /// Exports `source` to exactly these `clients`, until [`stop`]. Starts a server unless it runs; it outlives this process,
@@ -120,10 +118,7 @@ pub fn stop(dir: &Path) -> io::Result<()> {
 
     for path in [control, dir.join(ROOT), dir.to_owned()] {
         mounts::unmount(&path)?;
-        match fs::remove_dir(path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        hostfile::ignore_not_found(fs::remove_dir(path))?;
     }
     Ok(())
 }

@@ -12,11 +12,7 @@ use std::path::Path;
 pub fn remove_tree(dir: &Path) -> io::Result<()> {
     let mut moved = 0u64;
     loop {
-        let entries = match fs::read_dir(dir) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(error),
-        };
+        let Some(entries) = hostfile::if_exists(fs::read_dir(dir))? else { return Ok(()) };
         let mut is_empty = true;
         for entry in entries {
             let entry = entry?;

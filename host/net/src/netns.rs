@@ -60,8 +60,5 @@ pub fn proc_name(flag: CloneFlags) -> &'static str {
 /// Unmounts and deletes a pinned namespace.
 pub fn remove_pin(path: &Path) -> io::Result<()> {
     unmount(path)?;
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    hostfile::ignore_not_found(std::fs::remove_file(path))
 }

@@ -86,6 +86,11 @@ pub enum NodeKind {
     },
 }
 
+/// Reads one of the PEM files of an identity.
+pub(crate) fn read_pem(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
+}
+
 // === impl AgentConfig ===
 
 impl AgentConfig {
@@ -113,12 +118,8 @@ impl AgentConfig {
     /// When a file cannot be deleted.
     pub fn delete_identity(&self, path: &Path) -> Result<()> {
         for path in [&*self.certificate, &*self.key, &*self.ca_file, path] {
-            match std::fs::remove_file(path) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(error).with_context(|| format!("removing {}", path.display()));
-                }
-                _ => {}
-            }
+            hostfile::ignore_not_found(std::fs::remove_file(path))
+                .with_context(|| format!("removing {}", path.display()))?;
         }
         Ok(())
     }
@@ -178,12 +179,9 @@ impl AgentConfig {
     /// # Errors
     /// When its files cannot be read, or are invalid.
     pub fn connect(&self) -> Result<Client> {
-        let read = |path: &Path| {
-            std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
-        };
-        let ca = read(&self.ca_file)?;
-        let certificate = read(&self.certificate)?;
-        let key = read(&self.key)?;
+        let ca = read_pem(&self.ca_file)?;
+        let certificate = read_pem(&self.certificate)?;
+        let key = read_pem(&self.key)?;
         let client = Client::from_identity(&self.urls(), &self.server_name(), &ca, &certificate, &key)?;
         Ok(client.with_user_agent("kubelet"))
     }

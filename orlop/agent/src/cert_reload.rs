@@ -1,7 +1,6 @@
 //! Reloads the agent's certificate when its files change, and reports it in an annotation of the Node: `orlop status`
 //! shows when it expires, and a CA rotation waits until all agents trust the new CA.
 
-use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
@@ -15,7 +14,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::agent_config::{AgentConfig, NodeKind};
+use crate::agent_config::{AgentConfig, NodeKind, read_pem};
 
 /// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,7 +52,11 @@ fn modified(file: &AgentConfig) -> [Option<SystemTime>; 3] {
 }
 
 fn reload(file: &AgentConfig, client: &Client) -> Result<()> {
-    client.replace_identity(&read(&file.ca_file)?, &read(&file.certificate)?, &read(&file.key)?)?;
+    client.replace_identity(
+        &read_pem(&file.ca_file)?,
+        &read_pem(&file.certificate)?,
+        &read_pem(&file.key)?,
+    )?;
     Ok(())
 }
 
@@ -61,8 +64,8 @@ fn reload(file: &AgentConfig, client: &Client) -> Result<()> {
 async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
     // Hollow nodes share one certificate, which is not reported.
     let NodeKind::Embedded { name, .. } = &file.role else { return Ok(()) };
-    let bundle = read(&file.ca_file)?;
-    let certificate = read(&file.certificate)?;
+    let bundle = read_pem(&file.ca_file)?;
+    let certificate = read_pem(&file.certificate)?;
     let (_, expires) = certificates::validity(&certificate).context("invalid certificate")?;
     let report = KeyReport {
         trusted_cas: certificates::ids(&bundle),
@@ -81,8 +84,4 @@ pub(crate) async fn patch_node(client: &Client, name: &str, metadata: serde_json
     let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata}));
     client.patch::<Node>(None, name, &patch).await?;
     Ok(())
-}
-
-fn read(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
 }

@@ -32,13 +32,9 @@ impl ServerConfig {
     /// When the file cannot be read or parsed.
     pub fn read(layout: &DataDir) -> Result<Option<ServerConfig>> {
         let path = layout.server();
-        match fs::read(&path) {
-            Ok(bytes) => Ok(Some(
-                serde_json::from_slice(&bytes).with_context(|| format!("reading {}", path.display()))?,
-            )),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
-        }
+        let context = || format!("reading {}", path.display());
+        let content = hostfile::if_exists(fs::read(&path)).with_context(context)?;
+        content.map(|bytes| serde_json::from_slice(&bytes).with_context(context)).transpose()
     }
 
     /// Writes the configuration into the data directory.

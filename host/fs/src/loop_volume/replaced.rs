@@ -2,7 +2,7 @@
 //! them, so that they can be recovered.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -29,13 +29,8 @@ pub fn list(node_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
 }
 
 fn list_in(volumes_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
-    let entries = match fs::read_dir(volumes_dir.join(REPLACED_DIR)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
     let mut files = Vec::new();
-    for entry in entries {
-        let entry = entry?;
+    for entry in hostfile::entries(&volumes_dir.join(REPLACED_DIR))? {
         let number = entry.file_name().to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
         // Another thread may have deleted or recovered the file.
         if let (Some(number), Ok(metadata)) = (number, entry.metadata()) {
@@ -49,10 +44,7 @@ fn list_in(volumes_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
 impl ReplacedFile {
     /// Deletes the file. Succeeds if it does not exist.
     pub fn delete(&self) -> io::Result<()> {
-        match fs::remove_file(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
+        hostfile::ignore_not_found(fs::remove_file(&self.path))
     }
 }
 

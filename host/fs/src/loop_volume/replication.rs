@@ -54,10 +54,8 @@ impl Files {
     /// Reads a file. `None` if it does not exist.
     fn read<T: DeserializeOwned>(&self, extension: &str) -> io::Result<Option<T>> {
         let path = self.path(extension);
-        let decoded = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            bytes => serde_json::from_slice(&bytes?),
-        };
+        let Some(bytes) = hostfile::if_exists(fs::read(&path))? else { return Ok(None) };
+        let decoded = serde_json::from_slice(&bytes);
         decoded.map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
     }
 
@@ -76,10 +74,8 @@ impl Files {
 
     /// Deletes a file durably. It writes nothing if the file does not exist.
     fn remove(&self, extension: &str) -> io::Result<()> {
-        match fs::remove_file(self.path(extension)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| self.replica.sync_dirs()),
-        }
+        let removed = hostfile::if_exists(fs::remove_file(self.path(extension)))?;
+        removed.map_or(Ok(()), |()| self.replica.sync_dirs())
     }
 
     /// Fails if the node has [`MAX_KEPT`] kept files of the volume.

@@ -75,11 +75,8 @@ pub fn take(snapshots: &[Snapshot], freezer: &Freezer, freeze_timeout: Duration)
 /// Thaws the file systems that a killed process has left frozen, and deletes its incomplete snapshots. Processes that
 /// write to a frozen file system cannot even be killed.
 pub fn recover(node_dir: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(node_dir.join(SNAPSHOTS_DIR)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    let mut partial = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let entries = hostfile::entries(&node_dir.join(SNAPSHOTS_DIR))?;
+    let mut partial: Vec<PathBuf> = entries.iter().map(fs::DirEntry::path).collect();
     partial.retain(|path| path.extension() == Some(PARTIAL.as_ref()));
     if partial.is_empty() {
         return Ok(());

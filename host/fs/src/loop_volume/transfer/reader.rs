@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use hostfile::if_exists;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
@@ -64,14 +65,11 @@ fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Re
     while let Some(entry) = pending.pop() {
         if entry.file_type() == FileType::Directory {
             let first = pending.len();
-            unless_deleted(read_children(root, entry.path(), &mut pending, budget, is_cancelled)).map_err(
-                |error| {
-                    io::Error::new(
-                        error.kind(),
-                        format!("cannot list directory {:.200?}: {error}", entry.path()),
-                    )
-                },
-            )?;
+            // A pod may delete a file, but not during the listing that counts.
+            let listed = if_exists(read_children(root, entry.path(), &mut pending, budget, is_cancelled));
+            listed.map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot list directory {:.200?}: {error}", entry.path()))
+            })?;
             pending[first..].sort_unstable_by(|a, b| b.path.cmp(&a.path));
         }
         entries.push(entry);
@@ -91,21 +89,13 @@ fn read_children(
     for child in fs::read_dir(path_of(&directory))? {
         check(is_cancelled)?;
         let child = child?;
-        let Some(entry) = unless_deleted(read_entry(&child.path(), path.join(child.file_name())))? else {
+        let Some(entry) = if_exists(read_entry(&child.path(), path.join(child.file_name())))? else {
             continue;
         };
         *budget = budget.checked_sub(entry.memory()).ok_or_else(|| io::Error::other("too many files"))?;
         entries.push(entry);
     }
     Ok(())
-}
-
-/// Tolerates that a pod has deleted a file, which it cannot do during the listing that counts.
-fn unless_deleted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// Returns the ranges of a device that hold these files, after a check that the node has the space to add them to `copy`.
