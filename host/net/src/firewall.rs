@@ -13,6 +13,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::ndp::ICMPV6;
 use crate::nfnetlink::{NetlinkError, Socket};
 use crate::nftables::{
     self, BaseChain, FAMILY_INET, FAMILY_IPV4, FAMILY_IPV6, HeaderAddress, NftExpr, NftTransaction, REGISTER,
@@ -23,7 +24,6 @@ use crate::{IpFamily, IpNet, NetError, netns};
 /// Prefix of the names of our own tables.
 const OWN_TABLES: &str = "orlop";
 const ICMP: u8 = 1;
-const ICMPV6: u8 = 58;
 
 /// Chain that a packet must pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -267,12 +267,9 @@ fn expressions(rule: &AcceptRule, family: u8) -> Vec<NftExpr> {
                     NftExpr::Equal { register, value: vec![protocol] },
                 ]);
             }
-            Match::Port(transport, port) => list.extend([
-                NftExpr::Protocol { register },
-                NftExpr::Equal { register, value: vec![transport.number()] },
-                NftExpr::TransportHeader { register, offset: 2, length: 2 },
-                NftExpr::Equal { register, value: port.to_be_bytes().to_vec() },
-            ]),
+            Match::Port(transport, port) => {
+                list.extend(nftables::match_ports(transport.number(), *port..=*port))
+            }
         }
     }
     list.push(NftExpr::Accept);

@@ -15,7 +15,7 @@ use std::path::Path;
 use futures::future::BoxFuture;
 use futures::{TryStream, TryStreamExt};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
-use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkLayerType};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkLayerType, LinkMessage};
 use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use crate::{IpFamily, IpNet, NetError};
@@ -70,6 +70,11 @@ fn has_code(error: &rtnetlink::Error, code: i32) -> bool {
     matches!(error, rtnetlink::Error::NetlinkError(message) if message.raw_code() == -code)
 }
 
+/// Takes the error `code` for a success.
+fn ignore_code(outcome: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {
+    outcome.or_else(|error| if has_code(&error, code) { Ok(()) } else { Err(error) })
+}
+
 // === impl Netlink ===
 
 impl Netlink {
@@ -95,34 +100,10 @@ impl Netlink {
 
     /// Returns all links.
     pub fn links(&self) -> BoxFuture<'_, Result<Vec<Link>, NetError>> {
-        Box::pin(self.list_links())
-    }
-
-    async fn list_links(&self) -> Result<Vec<Link>, NetError> {
-        let messages: Vec<_> =
-            self.dump(|| self.handle.link().get().execute()).await.map_err(NetError::of("list links"))?;
-        Ok(messages
-            .iter()
-            .filter_map(|message| {
-                let mut name = None;
-                let mut bridge = None;
-                let mut mac = None;
-                let mut mtu = 0;
-                let is_ethernet = message.header.link_layer_type == LinkLayerType::Ether;
-                for attribute in &message.attributes {
-                    match attribute {
-                        LinkAttribute::IfName(text) => name = Some(text.clone()),
-                        LinkAttribute::Controller(index) => bridge = Some(*index),
-                        LinkAttribute::Address(bytes) if is_ethernet => {
-                            mac = bytes.as_slice().try_into().ok()
-                        }
-                        LinkAttribute::Mtu(bytes) => mtu = *bytes,
-                        _ => {}
-                    }
-                }
-                Some(Link { name: name?, index: message.header.index, bridge, mac, mtu })
-            })
-            .collect())
+        Box::pin(async move {
+            let messages = self.dump(|| self.handle.link().get().execute()).await;
+            Ok(messages.map_err(NetError::of("list links"))?.iter().filter_map(link).collect())
+        })
     }
 
     /// Returns the index of a link. `None` if it does not exist.
@@ -200,12 +181,8 @@ impl Netlink {
     pub fn delete_link<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), NetError>> {
         Box::pin(async move {
             let Some(index) = self.index_of(name).await? else { return Ok(()) };
-            match self.handle.link().del(index).execute().await {
-                Err(error) if !has_code(&error, libc::ENODEV) => {
-                    Err(NetError::of(format!("delete network device {name}"))(error))
-                }
-                _ => Ok(()),
-            }
+            let deleted = self.handle.link().del(index).execute().await;
+            ignore_code(deleted, libc::ENODEV).map_err(NetError::of(format!("delete network device {name}")))
         })
     }
 
@@ -222,10 +199,7 @@ impl Netlink {
                 format!("set address {ip}"),
                 "IPv6 is disabled on this host; set the sysctl net.ipv6.conf.default.disable_ipv6 to 0",
             )),
-            Err(error) if !has_code(&error, libc::EEXIST) => {
-                Err(NetError::of(format!("set address {ip}"))(error))
-            }
-            _ => Ok(()),
+            added => ignore_code(added, libc::EEXIST).map_err(NetError::of(format!("set address {ip}"))),
         }
     }
 
@@ -274,6 +248,22 @@ impl Netlink {
         let request = self.handle.neighbours().add(index, ip).link_layer_address(&mac).replace();
         request.execute().await.map_err(NetError::of(format!("set the MAC address of {ip}")))
     }
+}
+
+/// Converts a link. `None` if it has no name.
+fn link(message: &LinkMessage) -> Option<Link> {
+    let mut link = Link { name: String::new(), index: message.header.index, bridge: None, mac: None, mtu: 0 };
+    let is_ethernet = message.header.link_layer_type == LinkLayerType::Ether;
+    for attribute in &message.attributes {
+        match attribute {
+            LinkAttribute::IfName(name) => link.name.clone_from(name),
+            LinkAttribute::Controller(index) => link.bridge = Some(*index),
+            LinkAttribute::Address(bytes) if is_ethernet => link.mac = bytes.as_slice().try_into().ok(),
+            LinkAttribute::Mtu(bytes) => link.mtu = *bytes,
+            _ => {}
+        }
+    }
+    (!link.name.is_empty()).then_some(link)
 }
 
 fn address(attributes: &[AddressAttribute]) -> Option<IpAddr> {

@@ -32,7 +32,7 @@ const RESPONSE_TIMEOUT_SECONDS: i64 = 10;
 pub enum NetlinkError {
     /// The socket failed.
     #[error("netlink socket failed")]
-    Socket(#[source] Errno),
+    Socket(#[from] Errno),
     /// The kernel rejected a message of the batch. Nothing of the batch was applied.
     #[error("the kernel rejected {description}")]
     Refused {
@@ -51,7 +51,11 @@ pub struct NlAttributes(Vec<u8>);
 impl NlAttributes {
     /// Adds raw bytes.
     pub fn bytes(mut self, kind: u16, value: &[u8]) -> Self {
-        self.put(kind, value);
+        let length = (4 + value.len()) as u16;
+        self.0.extend_from_slice(&length.to_ne_bytes());
+        self.0.extend_from_slice(&kind.to_ne_bytes());
+        self.0.extend_from_slice(value);
+        self.0.resize(self.0.len().next_multiple_of(4), 0);
         self
     }
 
@@ -80,14 +84,6 @@ impl NlAttributes {
     /// Returns whether there are no attributes.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-
-    fn put(&mut self, kind: u16, value: &[u8]) {
-        let length = (4 + value.len()) as u16;
-        self.0.extend_from_slice(&length.to_ne_bytes());
-        self.0.extend_from_slice(&kind.to_ne_bytes());
-        self.0.extend_from_slice(value);
-        self.0.resize(self.0.len().next_multiple_of(4), 0);
     }
 }
 
@@ -179,10 +175,8 @@ impl Socket {
     /// Opens a socket in the network namespace of the calling thread.
     pub fn open() -> Result<Socket, NetlinkError> {
         let protocol = SockProtocol::NetlinkNetFilter;
-        let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)
-            .map_err(NetlinkError::Socket)?;
-        setsockopt(&socket, ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_SECONDS, 0))
-            .map_err(NetlinkError::Socket)?;
+        let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
+        setsockopt(&socket, ReceiveTimeout, &TimeVal::new(RESPONSE_TIMEOUT_SECONDS, 0))?;
         Ok(Socket { socket })
     }
 
@@ -192,8 +186,7 @@ impl Socket {
         let mut rejection = None;
         let mut buffer = vec![0; 1 << 16];
         loop {
-            let length = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())
-                .map_err(NetlinkError::Socket)?;
+            let length = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
             for message in messages(buffer.get(..length).unwrap_or_default()) {
                 let Some(code) = message.error else { continue };
                 if code != 0 && rejection.is_none() {
@@ -213,8 +206,7 @@ impl Socket {
         self.write(request)?;
         let mut buffer = vec![0; 1 << 16];
         loop {
-            let length = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())
-                .map_err(NetlinkError::Socket)?;
+            let length = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
             for message in messages(buffer.get(..length).unwrap_or_default()) {
                 match (message.kind, message.error) {
                     (NLMSG_DONE, _) => return Ok(()),
@@ -231,15 +223,10 @@ impl Socket {
     fn write(&self, batch: &NlBatch) -> Result<(), NetlinkError> {
         // The kernel needs a batch in one piece, and sends an error for each rejected message.
         let buffer_bytes = batch.bytes.len() * 2 + (1 << 20);
-        for result in [
-            setsockopt(&self.socket, SndBufForce, &buffer_bytes),
-            setsockopt(&self.socket, RcvBufForce, &buffer_bytes),
-        ] {
-            result.map_err(NetlinkError::Socket)?;
-        }
+        setsockopt(&self.socket, SndBufForce, &buffer_bytes)?;
+        setsockopt(&self.socket, RcvBufForce, &buffer_bytes)?;
         let kernel = NetlinkAddr::new(0, 0);
-        sendto(self.socket.as_fd().as_raw_fd(), &batch.bytes, &kernel, MsgFlags::empty())
-            .map_err(NetlinkError::Socket)?;
+        sendto(self.socket.as_fd().as_raw_fd(), &batch.bytes, &kernel, MsgFlags::empty())?;
         Ok(())
     }
 }

@@ -207,16 +207,9 @@ impl NftTransaction {
 
     /// Starts a transaction on a table of any family.
     pub fn with_family(family: u8, table: &str) -> NftTransaction {
-        let mut batch = NlBatch::default();
-        batch.message(
-            BATCH_BEGIN,
-            0,
-            FAMILY_NONE,
-            SUBSYSTEM,
-            &NlAttributes::default(),
-            "start of batch".to_owned(),
-        );
-        NftTransaction { batch, family, table: table.to_owned() }
+        let mut transaction = NftTransaction { batch: NlBatch::default(), family, table: table.to_owned() };
+        transaction.delimiter(BATCH_BEGIN, "start of batch");
+        transaction
     }
 
     /// Creates the table if it does not exist.
@@ -299,7 +292,7 @@ impl NftTransaction {
     pub fn commit_rules(mut self, socket: &Socket) -> Result<(), NetlinkError> {
         let last = self.batch.count() - 1;
         self.batch.acknowledge_last();
-        self.end();
+        self.delimiter(BATCH_END, "end of batch");
         socket.send(&self.batch, last)
     }
 
@@ -307,31 +300,20 @@ impl NftTransaction {
     pub fn commit(mut self, socket: &Socket) -> Result<(), NetlinkError> {
         // The last message creates the table, which exists already, so it changes nothing. It carries the only
         // acknowledgement, which the kernel sends when everything is applied.
-        let last = self.batch.count();
         let attributes = NlAttributes::default().text(1, &self.table);
-        self.message(NEW_TABLE, NLM_F_CREATE | NLM_F_ACK, &attributes, "end of batch".to_owned());
-        self.end();
-        socket.send(&self.batch, last)
+        self.message(NEW_TABLE, NLM_F_CREATE, &attributes, "end of batch".to_owned());
+        self.commit_rules(socket)
     }
 
     /// Deletes the table at the end of the transaction and sends it.
     pub fn commit_removal(mut self, socket: &Socket) -> Result<(), NetlinkError> {
-        let last = self.batch.count();
-        let attributes = NlAttributes::default().text(1, &self.table);
-        self.message(DELETE_TABLE, NLM_F_ACK, &attributes, format!("deletion of table {}", self.table));
-        self.end();
-        socket.send(&self.batch, last)
+        self.delete_table();
+        self.commit_rules(socket)
     }
 
-    fn end(&mut self) {
-        self.batch.message(
-            BATCH_END,
-            0,
-            FAMILY_NONE,
-            SUBSYSTEM,
-            &NlAttributes::default(),
-            "end of batch".to_owned(),
-        );
+    /// Adds the message that begins or ends a batch.
+    fn delimiter(&mut self, kind: u16, description: &str) {
+        self.batch.message(kind, 0, FAMILY_NONE, SUBSYSTEM, &NlAttributes::default(), description.to_owned());
     }
 
     fn message(&mut self, kind: u16, flags: u16, attributes: &NlAttributes, description: String) {
@@ -346,9 +328,7 @@ impl NftTransaction {
                 ElementValue::Nothing => element,
                 ElementValue::IntervalEnd => element.number(3, ELEMENT_INTERVAL_END),
                 ElementValue::Timeout(time) => element.bytes(4, &(time.as_millis() as u64).to_be_bytes()),
-                ElementValue::Data(bytes) => {
-                    element.nested(2, NlAttributes::default().bytes(DATA_VALUE, &bytes))
-                }
+                ElementValue::Data(bytes) => element.nested(2, self::value(&bytes)),
                 ElementValue::Goto(chain) => element.nested(2, verdict(VERDICT_GOTO, Some(&chain))),
             };
             chunk = chunk.nested(LIST_ELEMENT, element);
@@ -365,6 +345,13 @@ impl NftTransaction {
         let attributes = NlAttributes::default().text(1, &self.table).text(2, set).nested(3, chunk);
         self.message(kind, flags, &attributes, format!("elements of {set}"));
     }
+}
+
+/// Returns a request for all objects of a kind that match `filter`.
+fn dump_request(kind: u16, family: u8, filter: &NlAttributes, objects: &str) -> NlBatch {
+    let mut request = NlBatch::default();
+    request.message(SUBSYSTEM << 8 | kind, NLM_F_DUMP, family, 0, filter, format!("listing of {objects}"));
+    request
 }
 
 /// Returns whether a table exists.
@@ -395,10 +382,7 @@ pub fn remove_table_if_present(socket: &Socket, family: u8, table: &str) -> Resu
 
 /// Returns the base chains of all tables of a family.
 pub fn base_chains(socket: &Socket, family: u8) -> Result<Vec<BaseChain>, NetlinkError> {
-    let mut request = NlBatch::default();
-    let description = "listing of chains".to_owned();
-    let attributes = NlAttributes::default();
-    request.message(SUBSYSTEM << 8 | GET_CHAIN, NLM_F_DUMP, family, 0, &attributes, description);
+    let request = dump_request(GET_CHAIN, family, &NlAttributes::default(), "chains");
     let mut chains = Vec::new();
     socket.dump(&request, |chain| {
         let parse = || {
@@ -417,10 +401,8 @@ pub fn base_chains(socket: &Socket, family: u8) -> Result<Vec<BaseChain>, Netlin
 
 /// Returns the rules of a chain in order.
 pub fn rules(socket: &Socket, family: u8, table: &str, chain: &str) -> Result<Vec<RawRule>, NetlinkError> {
-    let mut request = NlBatch::default();
-    let attributes = NlAttributes::default().text(1, table).text(2, chain);
-    let description = format!("listing of the rules of chain {chain}");
-    request.message(SUBSYSTEM << 8 | GET_RULE, NLM_F_DUMP, family, 0, &attributes, description);
+    let names = NlAttributes::default().text(1, table).text(2, chain);
+    let request = dump_request(GET_RULE, family, &names, &format!("the rules of chain {chain}"));
     let mut rules = Vec::new();
     socket.dump(&request, |rule| {
         let handle = attribute(rule, 3).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);

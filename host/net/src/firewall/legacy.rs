@@ -78,28 +78,19 @@ fn arguments(rule: &AcceptRule) -> Vec<String> {
     };
     let mut arguments = vec![chain.to_owned()];
     for condition in &rule.matches {
-        match condition {
-            Match::InputLink(name) => arguments.extend(["-i".to_owned(), name.clone()]),
-            Match::OutputLink(name) => arguments.extend(["-o".to_owned(), name.clone()]),
-            Match::Source(network) => arguments.extend(["-s".to_owned(), network.to_string()]),
-            Match::Destination(network) => arguments.extend(["-d".to_owned(), network.to_string()]),
-            Match::Mark(bits) => {
-                arguments.extend(["-m", "mark", "--mark"].map(str::to_owned));
-                arguments.push(format!("{bits:#x}/{bits:#x}"));
-            }
-            Match::Icmp if rule.family() == IpFamily::V6 => {
-                arguments.extend(["-p", "ipv6-icmp"].map(str::to_owned))
-            }
-            Match::Icmp => arguments.extend(["-p", "icmp"].map(str::to_owned)),
-            Match::Port(transport, port) => {
-                let transport = match transport {
-                    Transport::Tcp => "tcp",
-                    Transport::Udp => "udp",
-                };
-                arguments.extend(["-p", transport, "--dport"].map(str::to_owned));
-                arguments.push(port.to_string());
-            }
-        }
+        let flags = match condition {
+            Match::InputLink(name) => format!("-i {name}"),
+            Match::OutputLink(name) => format!("-o {name}"),
+            Match::Source(network) => format!("-s {network}"),
+            Match::Destination(network) => format!("-d {network}"),
+            Match::Mark(bits) => format!("-m mark --mark {bits:#x}/{bits:#x}"),
+            Match::Icmp if rule.family() == IpFamily::V6 => "-p ipv6-icmp".to_owned(),
+            Match::Icmp => "-p icmp".to_owned(),
+            Match::Port(Transport::Tcp, port) => format!("-p tcp --dport {port}"),
+            Match::Port(Transport::Udp, port) => format!("-p udp --dport {port}"),
+        };
+        // The kernel allows no space in the name of a network device.
+        arguments.extend(flags.split(' ').map(str::to_owned));
     }
     arguments
 }

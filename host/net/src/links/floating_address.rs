@@ -9,7 +9,7 @@ use rtnetlink::AddressMessageBuilder;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 
-use super::{Mac, Netlink, has_code};
+use super::{Mac, Netlink, ignore_code};
 use crate::NetError;
 
 /// State of an Ethernet device.
@@ -68,11 +68,7 @@ impl Netlink {
             IpAddr::V4(ip) => AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(ip, 32).build(),
             IpAddr::V6(ip) => AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(ip, 128).build(),
         };
-        match self.handle.address().del(message).execute().await {
-            Err(error) if !has_code(&error, libc::EADDRNOTAVAIL) => {
-                Err(NetError::of(format!("remove address {ip}"))(error))
-            }
-            _ => Ok(()),
-        }
+        let deleted = self.handle.address().del(message).execute().await;
+        ignore_code(deleted, libc::EADDRNOTAVAIL).map_err(NetError::of(format!("remove address {ip}")))
     }
 }

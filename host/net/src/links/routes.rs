@@ -9,7 +9,7 @@ use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
 
-use super::{Netlink, has_code};
+use super::{Netlink, has_code, ignore_code};
 use crate::{IpFamily, IpNet, NetError};
 
 /// Route.
@@ -158,10 +158,8 @@ impl Netlink {
     }
 
     pub(super) async fn remove(&self, route: RouteMessage) -> Result<(), NetError> {
-        match self.handle.route().del(route).execute().await {
-            Err(error) if !has_code(&error, libc::ESRCH) => Err(NetError::of("delete a route")(error)),
-            _ => Ok(()),
-        }
+        let deleted = self.handle.route().del(route).execute().await;
+        ignore_code(deleted, libc::ESRCH).map_err(NetError::of("delete a route"))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Detects that another program has removed a table, or replaced it with a saved copy.
 
-use super::{GET_TABLE, SUBSYSTEM, rules};
-use crate::nfnetlink::{NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute, text};
+use super::{GET_TABLE, dump_request, rules};
+use crate::nfnetlink::{NetlinkError, NlAttributes, Socket, attribute, text};
 
 const TABLE_HANDLE: u16 = 4;
 
@@ -21,10 +21,7 @@ impl Fingerprint {
         table: &str,
         chain: &str,
     ) -> Result<Option<Fingerprint>, NetlinkError> {
-        let mut request = NlBatch::default();
-        let attributes = NlAttributes::default();
-        let description = "listing of tables".to_owned();
-        request.message(SUBSYSTEM << 8 | GET_TABLE, NLM_F_DUMP, family, 0, &attributes, description);
+        let request = dump_request(GET_TABLE, family, &NlAttributes::default(), "tables");
         let mut handle = None;
         socket.dump(&request, |found| {
             if text(found, 1).as_deref() == Some(table) {

@@ -7,11 +7,10 @@ use std::time::Duration;
 use nix::errno::Errno;
 
 use super::{
-    DATA_VALUE, DELETE_ELEMENTS, ElementValue, FAMILY_IPV6, NEW_SET, NftTransaction, SUBSYSTEM, address_bytes,
+    DATA_VALUE, DELETE_ELEMENTS, ElementValue, FAMILY_IPV6, NEW_SET, NftTransaction, address_bytes,
+    dump_request,
 };
-use crate::nfnetlink::{
-    NLM_F_CREATE, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute, attributes,
-};
+use crate::nfnetlink::{NLM_F_CREATE, NetlinkError, NlAttributes, Socket, attribute, attributes};
 
 const DELETE_SET: u16 = 11;
 const GET_ELEMENTS: u16 = 13;
@@ -103,10 +102,8 @@ pub fn recorded_keys(
     table: &str,
     set: &str,
 ) -> Result<Vec<(Vec<u8>, Duration)>, NetlinkError> {
-    let mut request = NlBatch::default();
     let names = NlAttributes::default().text(1, table).text(2, set);
-    let description = format!("listing of set {set}");
-    request.message(SUBSYSTEM << 8 | GET_ELEMENTS, NLM_F_DUMP, family, 0, &names, description);
+    let request = dump_request(GET_ELEMENTS, family, &names, &format!("set {set}"));
     let parse = |element: &[u8]| {
         let key = attribute(attribute(element, 1)?, DATA_VALUE)?.to_vec();
         Some((key, Duration::from_millis(u64::from_be_bytes(attribute(element, 5)?.try_into().ok()?))))
