@@ -43,17 +43,10 @@ enum Sample {
 impl Snapshot {
     /// Adds a metric: a counter if its name ends in `_total`, otherwise a gauge.
     pub fn add(&mut self, name: &str, help: &'static str, series: impl IntoIterator<Item = (Labels, f64)>) {
-        let series = series.into_iter();
-        if name.ends_with(text_format::COUNTER_SUFFIX) {
-            self.push(
-                name,
-                help,
-                MetricType::Counter,
-                series.map(|(labels, it)| (labels, Sample::Counter(it))),
-            );
-        } else {
-            self.push(name, help, MetricType::Gauge, series.map(|(labels, it)| (labels, Sample::Gauge(it))));
-        }
+        let is_counter = name.ends_with(text_format::COUNTER_SUFFIX);
+        let kind = if is_counter { MetricType::Counter } else { MetricType::Gauge };
+        let sample = if is_counter { Sample::Counter } else { Sample::Gauge };
+        self.push(name, help, kind, series.into_iter().map(|(labels, it)| (labels, sample(it))));
     }
 
     /// Adds a metric without labels, like [`Snapshot::add`].
