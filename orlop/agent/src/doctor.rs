@@ -101,6 +101,7 @@ pub fn first_problem(data_dir: &Path) -> Result<(), Problem> {
 fn check_host(data_dir: &Path) -> Vec<HostCheck> {
     let host = HostKind::detect();
     let check = |name, result| HostCheck { name, required: true, result };
+    let optional = |name, result| HostCheck { name, required: false, result };
     let mut checks = vec![check("privileges", privileges(host)), check("kernel", kernel())];
     if checks.iter().any(|check| check.result.is_err()) {
         return checks;
@@ -119,18 +120,10 @@ fn check_host(data_dir: &Path) -> Vec<HostCheck> {
             check("overlayfs", done(overlay)),
             check("pod network", done(pods)),
             check("service rules (nf_tables)", done(services)),
+            // A local cluster needs none, and the agent of any other node reports it when it starts.
+            optional("TUN device (for WireGuard, except in `orlop up`)", done(tun)),
+            optional("user namespaces (for hostUsers: false)", users),
         ]);
-        // A local cluster needs none, and the agent of any other node reports it when it starts.
-        checks.push(HostCheck {
-            name: "TUN device (for WireGuard, except in `orlop up`)",
-            required: false,
-            result: done(tun),
-        });
-        checks.push(HostCheck {
-            name: "user namespaces (for hostUsers: false)",
-            required: false,
-            result: users,
-        });
     });
     checks
 }

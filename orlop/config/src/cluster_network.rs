@@ -45,10 +45,6 @@ const DEFAULT_OVERLAY_V4: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10,
 const DEFAULT_OVERLAY_V6: IpNet =
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfd6f, 0x726c, 0x6f70, 0x243, 0, 0, 0, 0)), 64);
 
-fn default_overlay_cidr() -> String {
-    DEFAULT_OVERLAY_V4.to_string()
-}
-
 impl Default for ClusterNetwork {
     fn default() -> ClusterNetwork {
         ClusterNetwork {
@@ -56,7 +52,7 @@ impl Default for ClusterNetwork {
             service_cidr: "10.96.0.0/16".to_owned(),
             cluster_dns: Ipv4Addr::new(10, 96, 0, 10).into(),
             cluster_domain: "cluster.local".to_owned(),
-            overlay_cidr: default_overlay_cidr(),
+            overlay_cidr: DEFAULT_OVERLAY_V4.to_string(),
             restored: None,
         }
     }

@@ -110,12 +110,10 @@ impl Follower {
     }
 
     fn report(&self, marker: Option<&Marker>) -> Report {
-        let own = version::own();
-        let architecture = std::env::consts::ARCH.to_owned();
         Report {
             server: self.server.clone(),
             follows_server: self.role == Role::ServerAgent,
-            build: Build { release: own.release.clone(), protocol: own.protocol, architecture },
+            build: Build::new(version::own().clone(), std::env::consts::ARCH),
             available_bytes: None,
             progress: marker.map(|marker| marker.progress.clone()),
         }

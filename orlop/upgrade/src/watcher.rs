@@ -7,7 +7,7 @@ use std::fs::File;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::process::{CommandExt as _, parent_id};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, ExitStatus};
+use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -79,7 +79,7 @@ pub fn before_start(data_dir: &Path, role: Role) -> Result<Option<ExitCode>> {
             let link = PathBuf::from(format!("/proc/self/fd/{}", binary.as_raw_fd()));
             // The path keeps the name of the process. That of a replaced file does not exist.
             let program = std::fs::read_link(&link).ok().filter(|path| path.exists()).unwrap_or(link);
-            let error = command(&program).exec();
+            let error = config::restart::command(&program).exec();
             Err(error).with_context(|| format!("cannot start {}", program.display()))
         }
     }
@@ -92,14 +92,6 @@ fn begin(data_dir: &Path, role: Role) -> Result<Option<(Installation, Marker, Fi
     // A second process, started by mistake, must not end the trial of the first.
     let Some(lock) = config::lock_file::take(&installation.lock())? else { return Ok(None) };
     Ok(installation.resume(&marker, Path::new(RUNNING))?.then_some((installation, marker, lock)))
-}
-
-/// Returns a command with the arguments of this process.
-fn command(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    let mut arguments = std::env::args_os();
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
-    command
 }
 
 /// Runs the new binary, and installs it if it passes its trial.
@@ -160,7 +152,7 @@ impl Watched {
         let terminate = signal(SignalKind::terminate())?;
         let interrupt = signal(SignalKind::interrupt())?;
         let binary = File::open(program)?;
-        let mut command = command(program);
+        let mut command = config::restart::command(program);
         // Ctrl-C must reach the child only once. It dies with the watcher, as the one process that it stands for would.
         command.env(VARIABLE, std::process::id().to_string()).process_group(0);
         // SAFETY: the closure makes one system call, and does not allocate.
