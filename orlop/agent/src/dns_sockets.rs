@@ -33,9 +33,6 @@ const RESTART_DELAY: Duration = Duration::from_secs(10);
 /// Sockets of the node's DNS server, and the process that holds them.
 pub struct SocketHolder {
     sockets: Arc<DnsSockets>,
-    /// Sockets of a release that listened on port 53. They get the queries until the service rules are replaced, and
-    /// those of flows that began before.
-    port_53: Option<Arc<DnsSockets>>,
     /// Directory of the Unix socket. Only root can enter it.
     dir: PathBuf,
     /// Cgroup of the process. Removing it is what ends the process when the node is removed.
@@ -73,29 +70,26 @@ impl SocketHolder {
     pub fn open(state_dir: &Path, cgroup_root: &str, address: IpAddr, netns: Option<&Path>) -> Result<Self> {
         let dir = state_dir.join(if address.is_ipv4() { "dns" } else { "dns-ipv6" });
         let bind = || DnsSockets::bind(address, netns);
-        let (bound, port_53, previous) = match (bind(), take_over(&dir, address)) {
+        let (bound, previous) = match (bind(), take_over(&dir, address)) {
             (Err(error), Ok((sockets, previous))) if error.kind() == io::ErrorKind::AddrInUse => {
-                (Ok(sockets), None, Some(previous))
-            }
-            (Ok(sockets), Ok((port_53, previous))) if port_53.udp.local_addr()?.port() != DNS_LISTEN_PORT => {
-                (Ok(sockets), Some(Arc::new(port_53)), Some(previous))
+                (Ok(sockets), Some(previous))
             }
             // A previous process does not respond, or has sockets of another address or network namespace.
             (bound, _) => {
                 release(cgroup_root);
-                (bound.or_else(|_| bind()), None, None)
+                (bound.or_else(|_| bind()), None)
             }
         };
 
         let sockets = bound.with_context(|| {
             format!("cannot open port {DNS_LISTEN_PORT} of {address} for the cluster DNS")
         })?;
-        Ok(Self { sockets: Arc::new(sockets), port_53, dir, cgroup: cgroup(cgroup_root), previous })
+        Ok(Self { sockets: Arc::new(sockets), dir, cgroup: cgroup(cgroup_root), previous })
     }
 
     /// Returns the sockets on which queries arrive.
-    pub fn sockets(&self) -> Vec<Arc<DnsSockets>> {
-        self.port_53.iter().chain([&self.sockets]).cloned().collect()
+    pub fn sockets(&self) -> Arc<DnsSockets> {
+        self.sockets.clone()
     }
 
     /// Keeps a process running that holds the sockets. It goes on when the future is dropped.

@@ -402,10 +402,8 @@ impl NodeProcess {
             SocketHolder::open(state_dir, cgroup_root, it.dns, config.netns.as_deref())
         };
         let holders = config.cidrs.iter().map(open).collect::<Result<Vec<_>>>()?;
-        let config = proxy::ProxyConfig {
-            dns_sockets: holders.iter().flat_map(SocketHolder::sockets).collect(),
-            ..config
-        };
+        let dns_sockets = holders.iter().map(SocketHolder::sockets).collect();
+        let config = proxy::ProxyConfig { dns_sockets, ..config };
         for holder in holders {
             self.tasks.spawn(holder.run());
         }
