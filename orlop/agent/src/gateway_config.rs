@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,39 +67,23 @@ struct Inputs {
     state: GatewayInputs,
 }
 
-// === impl Surroundings ===
-
-impl Surroundings {
-    /// Begins to follow the addresses of the node's network namespace.
-    pub async fn watch(
-        netns: Option<&Path>,
-        unreachable_nodes: &watch::Receiver<BTreeSet<String>>,
-        has_proxy: bool,
-    ) -> anyhow::Result<Self> {
-        let host_addresses = hostnet::links::watch_addresses(netns).await?;
-        Ok(Self { host_addresses, unreachable_nodes: unreachable_nodes.clone(), has_proxy })
-    }
-}
-
 // === impl NodeGateway ===
 
 impl NodeGateway {
     /// Describes the gateway of the node with this name and main address.
     pub fn new(
         node_name: &str,
-        address: impl Into<IpAddr>,
+        address: IpAddr,
         settings: gateway::Settings,
         surroundings: Surroundings,
     ) -> Self {
-        let ports = watch::Sender::default();
-        let lost_ports = watch::Sender::default();
         Self {
             node_name: node_name.to_owned(),
-            address: address.into(),
+            address,
             settings,
             surroundings,
-            ports,
-            lost_ports,
+            ports: watch::Sender::default(),
+            lost_ports: watch::Sender::default(),
             endpoints: watch::Sender::default(),
         }
     }

@@ -86,12 +86,10 @@ fn parse_max_pods(text: &str) -> Result<i64, String> {
 impl Default for HostArgs {
     fn default() -> Self {
         let ShutdownGracePeriods { total, critical } = ShutdownGracePeriods::default();
-        let shutdown_grace_period = total;
-        let shutdown_grace_period_critical_pods = critical;
         Self {
             resolv_conf: None,
-            shutdown_grace_period,
-            shutdown_grace_period_critical_pods,
+            shutdown_grace_period: total,
+            shutdown_grace_period_critical_pods: critical,
             pod_max_pids: None,
             max_pods: DEFAULT_MAX_PODS,
             system_reserved: None,

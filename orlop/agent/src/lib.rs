@@ -44,7 +44,6 @@ use std::time::Duration;
 
 use ::image::{ImageStore, ImageStoreConfig, SelfImage};
 use anyhow::{Context, Result, bail};
-use api_typed::heartbeat::NodeUsage;
 use clap::Args;
 use client::disk_cache::DiskCache;
 use client::{Client, InformerFactory};
@@ -288,8 +287,12 @@ impl NodeProcess {
         self.spawn("host networks", overlaps);
         let unreachable_nodes = self.spawn_pod_network(name, network, &informers);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
-        let surroundings = Surroundings::watch(netns.as_deref(), &unreachable_nodes, !flags.disable_proxy);
-        let gateway = NodeGateway::new(name, *address, settings, surroundings.await?);
+        let surroundings = Surroundings {
+            host_addresses: hostnet::links::watch_addresses(netns.as_deref()).await?,
+            unreachable_nodes: unreachable_nodes.clone(),
+            has_proxy: !flags.disable_proxy,
+        };
+        let gateway = NodeGateway::new(name, *address, settings, surroundings);
         let networks = &file.networks;
         let runtime = &self.runtime;
         let endpoints = gateway.endpoints();
@@ -360,7 +363,9 @@ impl NodeProcess {
         config.pod_pids_limit = host.pod_pids_limit(self.runtime.default_pids_limit());
         config.eviction = host.eviction();
         host.set_allocatable(&mut config);
-        config.usage = self.spawn_usage_measurement();
+        let (measured, usage) = watch::channel(None);
+        self.tasks.spawn(nodeagent::measure_usage(self.runtime.clone(), measured));
+        config.usage = usage;
         config.port = host.kubelet_port();
         config.stop = self.stop_pods.subscribe();
         let client = informers.client().clone();
@@ -431,13 +436,6 @@ impl NodeProcess {
         };
         self.tasks.spawn(gateway.run(informers, revision, sockets, self.shutdown.clone()));
         config
-    }
-
-    /// Starts to measure the usage of the node, and returns the measurements.
-    fn spawn_usage_measurement(&mut self) -> watch::Receiver<Option<NodeUsage>> {
-        let (sender, usage) = watch::channel(None);
-        self.tasks.spawn(nodeagent::measure_usage(self.runtime.clone(), sender));
-        usage
     }
 
     fn spawn(&mut self, component: &'static str, task: impl Future<Output = Result<()>> + Send + 'static) {

@@ -412,15 +412,10 @@ async fn reconcile_host_rules(local_network: Option<&LocalNetwork>, port: u16) {
     let mut monitor = RulesetMonitor::open(None).ok();
 
     loop {
-        let changed = async {
-            match &mut monitor {
-                Some(monitor) => monitor.changed().await,
-                None => std::future::pending().await,
-            }
-        };
+        let changed = async { Some(monitor.as_mut()?.changed().await) };
         tokio::select! {
             () = tokio::time::sleep(RULES_CHECK_INTERVAL) => {}
-            Ok(()) = changed => {}
+            Some(Ok(())) = changed => {}
         }
 
         exceptions.restore().await;

@@ -36,6 +36,7 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 const HOLLOW_USER: &str = "system:hollow-nodes";
 
 /// Supervisor of all agent processes.
+#[derive(Default)]
 pub struct AgentSupervisor {
     names: Vec<String>,
     agents: Vec<AgentProcess>,
@@ -75,7 +76,7 @@ impl AgentSupervisor {
         networks: &ClusterNetwork,
         host: &HostArgs,
     ) -> Result<AgentSupervisor> {
-        let mut nodes = AgentSupervisor::new(host);
+        let mut nodes = AgentSupervisor { host: host.clone(), ..AgentSupervisor::default() };
         for node in namespaces {
             let state_dir = layout.node(&node.name);
             let role = NodeKind::Embedded {
@@ -103,7 +104,7 @@ impl AgentSupervisor {
         networks: &ClusterNetwork,
         host: &HostArgs,
     ) -> Result<AgentSupervisor> {
-        let mut nodes = AgentSupervisor::new(host);
+        let mut nodes = AgentSupervisor { host: host.clone(), ..AgentSupervisor::default() };
         if !names.is_empty() {
             let identity = ClientIdentity { user: HOLLOW_USER.to_owned(), group: None };
             let role = NodeKind::Hollow { names: names.clone() };
@@ -164,17 +165,6 @@ impl AgentSupervisor {
         });
         if purged.await.is_err() {
             eprintln!("warning: cannot clean up the nodes");
-        }
-    }
-
-    fn new(host: &HostArgs) -> AgentSupervisor {
-        AgentSupervisor {
-            host: host.clone(),
-            killing: CancellationToken::new(),
-            names: Vec::new(),
-            supervisors: JoinSet::new(),
-            stopping: CancellationToken::new(),
-            agents: Vec::new(),
         }
     }
 
