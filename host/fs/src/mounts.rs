@@ -43,40 +43,26 @@ pub fn unmount(target: &Path) -> io::Result<()> {
 /// Unmounts everything at and below `dir`, in reverse order of mounting.
 pub fn unmount_below(dir: &Path) -> io::Result<()> {
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
-    let mut targets: Vec<std::path::PathBuf> = table
-        .lines()
-        .filter_map(|line| line.split(' ').nth(4))
-        .map(|target| std::path::PathBuf::from(unescape(target)))
-        .filter(|target| target.starts_with(dir))
-        .collect();
-    targets.reverse();
+    let targets = table.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
+
+    // One failure must not leave the other mounts.
     let mut outcome = Ok(());
-    for target in targets {
-        if let Err(error) = unmount(&target) {
-            outcome = Err(error);
-        }
+    for target in targets.rev().filter(|target| Path::new(target).starts_with(dir)) {
+        outcome = unmount(Path::new(&target)).and(outcome);
     }
     outcome
 }
 
 /// Decodes the octal escapes in `/proc/self/mountinfo`.
 fn unescape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('\\') {
-        out.push_str(&rest[..at]);
-        match rest.get(at + 1..at + 4).and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) => {
-                out.push(char::from(byte));
-                rest = &rest[at + 4..];
-            }
-            None => {
-                out.push('\\');
-                rest = &rest[at + 1..];
-            }
+    let mut parts = text.split('\\');
+    let mut out = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
+            Some(byte) => out.extend([char::from(byte)].into_iter().chain(part[3..].chars())),
+            None => out.extend(["\\", part]),
         }
     }
-    out.push_str(rest);
     out
 }
 
