@@ -34,14 +34,8 @@ use config::data_dir::{self, DataDir};
 use config::lock_file;
 use control_plane::LocalControlPlane;
 use nodes::AgentSupervisor;
-use server::audit::AuditArgs;
-use server::node_lifecycle_args::NodeLifecycleArgs;
-use server::oidc::OidcArgs;
-use server::scheduled_backups::ScheduledBackupArgs;
-use server::scheduling_args::SchedulingArgs;
+use server::control_plane_args::ControlPlaneArgs;
 use server::server_config::ServerConfig;
-use server::service_args::ServiceArgs;
-use server::toleration_args::TolerationArgs;
 use servers::ServerSupervisor;
 
 /// Time to wait for processes of a killed `orlop up` to exit. Longer than their own stop timeout.
@@ -78,27 +72,9 @@ pub struct UpArgs {
     /// Flags for the nodes' agents.
     #[command(flatten)]
     pub host: HostArgs,
-    /// Flags for Services.
+    /// Flags of the control plane.
     #[command(flatten)]
-    pub services: ServiceArgs,
-    /// OpenID Connect flags.
-    #[command(flatten)]
-    pub oidc: OidcArgs,
-    /// Flags of the scheduler.
-    #[command(flatten)]
-    pub scheduling: SchedulingArgs,
-    /// Flags for nodes that fail.
-    #[command(flatten)]
-    pub node_lifecycle: NodeLifecycleArgs,
-    /// Flags for the default tolerations of pods.
-    #[command(flatten)]
-    pub tolerations: TolerationArgs,
-    /// Audit log flags.
-    #[command(flatten)]
-    pub audit: AuditArgs,
-    /// Flags for scheduled backups.
-    #[command(flatten)]
-    pub backups: ScheduledBackupArgs,
+    pub plane: ControlPlaneArgs,
 }
 
 /// Container runtime of the nodes.
@@ -112,25 +88,15 @@ pub enum RuntimeKind {
 
 /// Running cluster in this process and its child processes.
 pub struct LocalCluster {
-    layout: DataDir,
+    /// Layout of the data directory.
+    pub(crate) layout: DataDir,
     /// Lock of the data directory.
     _lock: File,
     plane: LocalControlPlane,
-    nodes: AgentSupervisor,
-    local_network: Option<LocalNetwork>,
-    started: Instant,
-}
-
-/// Everything that is prepared on the host before the control plane starts.
-struct PreparedHost {
-    layout: DataDir,
-    lock: File,
-    /// Names of the servers that run as separate processes.
-    servers: Vec<String>,
-    /// Names of the nodes.
-    names: Vec<String>,
-    networks: ClusterNetwork,
-    local_network: Option<LocalNetwork>,
+    /// Supervisor of the nodes' agents.
+    pub(crate) nodes: AgentSupervisor,
+    /// Network of the nodes. Hollow nodes have none.
+    pub(crate) local_network: Option<LocalNetwork>,
     started: Instant,
 }
 
@@ -187,7 +153,7 @@ async fn run_cluster(arguments: UpArgs) -> Result<()> {
     tokio::select! {
         () = signals.recv() => {}
         () = ready => {}
-        () = reconcile_host_rules(cluster.local_network(), arguments.port) => {}
+        () = reconcile_host_rules(cluster.local_network.as_ref(), arguments.port) => {}
         () = cluster.plane.failed() => failed = true,
     }
 
@@ -204,7 +170,7 @@ async fn stop(cluster: LocalCluster, signals: &mut StopSignals) -> Result<()> {
     let print = |message: &str| drop(writeln!(std::io::stderr(), "{message}"));
     print("stopping");
 
-    let kill = cluster.nodes().kill_token();
+    let kill = cluster.nodes.kill_token();
     let stopped = cluster.stop();
     let hint = tokio::time::sleep(STOP_HINT_DELAY);
     tokio::pin!(stopped, hint);
@@ -265,65 +231,14 @@ impl LocalCluster {
             Some(create_network(&layout, &members, &networks, arguments.port).await?)
         };
 
-        let host = PreparedHost {
-            layout,
-            lock,
-            servers,
-            names,
-            networks,
-            local_network: local_network.clone(),
-            started,
-        };
-
-        let cluster = Self::start_on(host, arguments).await;
-        if let (Err(_), Some(local_network)) = (&cluster, &local_network) {
+        let running =
+            start_components(arguments, &layout, &networks, local_network.as_ref(), servers.len(), names)
+                .await;
+        if let (Err(_), Some(local_network)) = (&running, &local_network) {
             delete_network(local_network).await;
         }
-        cluster
-    }
-
-    async fn start_on(host: PreparedHost, arguments: &UpArgs) -> Result<LocalCluster> {
-        let PreparedHost { layout, lock, servers, names, networks, local_network, started } = host;
-        let namespaces = local_network.as_ref().map_or(&[][..], |local_network| &local_network.nodes);
-        let (server_namespaces, node_namespaces) = namespaces.split_at(servers.len());
-
-        let audit = arguments.audit.options()?;
-        if let Some(local_network) = &local_network {
-            pool_routes::add(local_network, &arguments.services.load_balancer).await?;
-        }
-
-        let plane = if servers.is_empty() {
-            LocalControlPlane::in_process(&layout, local_network.as_ref(), arguments, &networks, audit)
-                .await?
-        } else {
-            anyhow::ensure!(
-                !arguments.audit.uses_stdout(),
-                "with --servers, --audit-log-path must be a file"
-            );
-            LocalControlPlane::Subprocesses(
-                ServerSupervisor::start(&layout, server_namespaces, arguments).await?,
-            )
-        };
-
-        let nodes = match (&local_network, arguments.runtime) {
-            (Some(local_network), RuntimeKind::Embedded) => AgentSupervisor::embedded(
-                &layout,
-                &plane,
-                &local_network.cluster,
-                node_namespaces,
-                &networks,
-                &arguments.host,
-            ),
-            _ => AgentSupervisor::hollow(&layout, &plane, names, &networks, &arguments.host),
-        };
-
-        match nodes {
-            Ok(nodes) => Ok(LocalCluster { layout, _lock: lock, plane, nodes, local_network, started }),
-            Err(error) => {
-                plane.stop().await;
-                Err(error)
-            }
-        }
+        let (plane, nodes) = running?;
+        Ok(LocalCluster { layout, _lock: lock, plane, nodes, local_network, started })
     }
 
     /// Waits until all nodes are Ready. Returns a message for the user.
@@ -378,21 +293,6 @@ impl LocalCluster {
         self.plane.administrator()
     }
 
-    /// Returns the supervisor of the nodes' agents.
-    pub fn nodes(&self) -> &AgentSupervisor {
-        &self.nodes
-    }
-
-    /// Returns the network of the nodes. Hollow nodes have none.
-    pub fn local_network(&self) -> Option<&LocalNetwork> {
-        self.local_network.as_ref()
-    }
-
-    /// Returns the layout of the data directory.
-    pub fn layout(&self) -> &DataDir {
-        &self.layout
-    }
-
     /// Stops and removes everything except the data directory.
     pub async fn stop(self) -> Result<()> {
         self.nodes.stop().await;
@@ -401,6 +301,48 @@ impl LocalCluster {
             delete_network(local_network).await;
         }
         Ok(())
+    }
+}
+
+/// Starts the control plane, with this number of separate server processes, and then the nodes `names`.
+async fn start_components(
+    arguments: &UpArgs,
+    layout: &DataDir,
+    networks: &ClusterNetwork,
+    local_network: Option<&LocalNetwork>,
+    subprocesses: usize,
+    names: Vec<String>,
+) -> Result<(LocalControlPlane, AgentSupervisor)> {
+    let namespaces = local_network.map_or(&[][..], |local_network| &local_network.nodes);
+    let (server_namespaces, node_namespaces) = namespaces.split_at(subprocesses);
+    // Separate servers would only log an invalid policy, and be restarted.
+    arguments.plane.audit.options()?;
+    if let Some(local_network) = local_network {
+        pool_routes::add(local_network, &arguments.plane.services.load_balancer).await?;
+    }
+
+    let plane = if subprocesses == 0 {
+        LocalControlPlane::in_process(layout, local_network, arguments, networks).await?
+    } else {
+        anyhow::ensure!(
+            !arguments.plane.audit.uses_stdout(),
+            "with --servers, --audit-log-path must be a file"
+        );
+        LocalControlPlane::Subprocesses(ServerSupervisor::start(layout, server_namespaces, arguments).await?)
+    };
+
+    let nodes = match arguments.runtime {
+        RuntimeKind::Embedded => {
+            AgentSupervisor::embedded(layout, &plane, node_namespaces, networks, &arguments.host)
+        }
+        RuntimeKind::Hollow => AgentSupervisor::hollow(layout, &plane, names, networks, &arguments.host),
+    };
+    match nodes {
+        Ok(nodes) => Ok((plane, nodes)),
+        Err(error) => {
+            plane.stop().await;
+            Err(error)
+        }
     }
 }
 
@@ -470,15 +412,10 @@ async fn reconcile_host_rules(local_network: Option<&LocalNetwork>, port: u16) {
     let mut monitor = RulesetMonitor::open(None).ok();
 
     loop {
-        let changed = async {
-            match &mut monitor {
-                Some(monitor) => monitor.changed().await,
-                None => std::future::pending().await,
-            }
-        };
+        let changed = async { Some(monitor.as_mut()?.changed().await) };
         tokio::select! {
             () = tokio::time::sleep(RULES_CHECK_INTERVAL) => {}
-            Ok(()) = changed => {}
+            Some(Ok(())) = changed => {}
         }
 
         exceptions.restore().await;

@@ -36,6 +36,7 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 const HOLLOW_USER: &str = "system:hollow-nodes";
 
 /// Supervisor of all agent processes.
+#[derive(Default)]
 pub struct AgentSupervisor {
     names: Vec<String>,
     agents: Vec<AgentProcess>,
@@ -67,23 +68,22 @@ impl AgentProcess {
 }
 
 impl AgentSupervisor {
-    /// Starts one agent per network namespace. `cluster` is the ID of the cluster, for the names of cgroups.
+    /// Starts one agent per network namespace.
     pub fn embedded(
         layout: &DataDir,
         plane: &LocalControlPlane,
-        cluster: &str,
         namespaces: &[NodeNetns],
         networks: &ClusterNetwork,
         host: &HostArgs,
     ) -> Result<AgentSupervisor> {
-        let mut nodes = AgentSupervisor::new(host);
+        let mut nodes = AgentSupervisor { host: host.clone(), ..AgentSupervisor::default() };
         for node in namespaces {
             let state_dir = layout.node(&node.name);
             let role = NodeKind::Embedded {
                 name: node.name.clone(),
                 address: node.ip.into(),
                 netns: Some(node.netns.clone()),
-                cgroup_root: format!("/orlop/{cluster}/{}", node.name),
+                cgroup_root: format!("/orlop/{}/{}", layout.cluster(), node.name),
                 state_dir: state_dir.clone(),
                 images: layout.images(),
             };
@@ -104,7 +104,7 @@ impl AgentSupervisor {
         networks: &ClusterNetwork,
         host: &HostArgs,
     ) -> Result<AgentSupervisor> {
-        let mut nodes = AgentSupervisor::new(host);
+        let mut nodes = AgentSupervisor { host: host.clone(), ..AgentSupervisor::default() };
         if !names.is_empty() {
             let identity = ClientIdentity { user: HOLLOW_USER.to_owned(), group: None };
             let role = NodeKind::Hollow { names: names.clone() };
@@ -165,17 +165,6 @@ impl AgentSupervisor {
         });
         if purged.await.is_err() {
             eprintln!("warning: cannot clean up the nodes");
-        }
-    }
-
-    fn new(host: &HostArgs) -> AgentSupervisor {
-        AgentSupervisor {
-            host: host.clone(),
-            killing: CancellationToken::new(),
-            names: Vec::new(),
-            supervisors: JoinSet::new(),
-            stopping: CancellationToken::new(),
-            agents: Vec::new(),
         }
     }
 
