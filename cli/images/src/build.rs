@@ -145,8 +145,6 @@ async fn try_build(
 
     let connection = session::connect(client, &namespace).await?;
     match session::run(connection, start, files, &mut display).await? {
-        // A node of the previous release does not check what `ONBUILD` triggers read.
-        _ if display.has_triggers && !outline.reads_all_files() => Ok(None),
         Err(failure) if failure.message == INCOMPLETE_CONTEXT => Ok(None),
         Ok(image) => Ok(Some(image)),
         Err(Failure { message, line, step, .. }) => {

@@ -41,8 +41,6 @@ pub struct Display {
     reported: (u64, Instant),
     /// Start of each line.
     prefix: String,
-    /// Whether a step was an `ONBUILD` trigger.
-    pub has_triggers: bool,
 }
 
 /// Returns whether a file is named like one with the variables of an application, and not like a template for it.
@@ -68,7 +66,6 @@ impl Display {
             terminal: is_tty.then(|| (MultiProgress::new(), Vec::new())),
             reported: (0, Instant::now()),
             prefix: String::new(),
-            has_triggers: false,
         })
     }
 
@@ -108,9 +105,6 @@ impl Display {
     pub fn event(&mut self, event: Event) {
         if let (true, Event::Warning(text)) = (self.is_quiet, &event) {
             report!("WARN: {text}");
-        }
-        if let Event::StepStarted { name, .. } | Event::StepCached { name, .. } = &event {
-            self.has_triggers |= name.contains("ONBUILD ");
         }
         self.steps.handle(event, self.start.elapsed());
         self.flush();
