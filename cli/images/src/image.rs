@@ -20,6 +20,7 @@ mod tag;
 mod tests;
 
 use clap::Subcommand;
+use futures::future::{FutureExt as _, LocalBoxFuture};
 use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
@@ -27,6 +28,8 @@ use kubectl::error::Result;
 pub use self::load::LoadArgs;
 use crate::error::until_signal;
 use crate::output::{OutputArgs, Report};
+
+type Task<'a> = LocalBoxFuture<'a, anyhow::Result<()>>;
 
 /// Subcommands of `orlop image`, except `load`, to which the binary adds flags.
 #[derive(Subcommand, Debug)]
@@ -51,32 +54,25 @@ pub enum ImageCommand {
 /// Runs a subcommand of `orlop image`.
 pub fn run<'a>(command: &'a ImageCommand, connection: &'a GlobalArgs) -> RunningCommand<'a> {
     Box::pin(async move {
-        run_and_print(connection, command.output(), async |session, report| {
-            command.execute(session, report).await
-        })
-        .await
+        let session = CliSession::open(connection, "orlop").await?;
+        let mut report = Report::default();
+        let (output, task) = command.prepare(&session, &mut report);
+        let result = until_signal(task).await;
+        print_report(report, output, result)
     })
 }
 
 /// Runs `orlop image load`.
 pub fn load<'a>(arguments: &'a LoadArgs, connection: &'a GlobalArgs) -> RunningCommand<'a> {
     Box::pin(async move {
-        run_and_print(connection, arguments.output, async |session, report| {
-            load::run(arguments, session, report).await
-        })
-        .await
+        let session = CliSession::open(connection, "orlop").await?;
+        let mut report = Report::default();
+        let result = until_signal(load::run(arguments, &session, &mut report)).await;
+        print_report(report, arguments.output, result)
     })
 }
 
-async fn run_and_print(
-    connection: &GlobalArgs,
-    output: OutputArgs,
-    command: impl AsyncFnOnce(&CliSession, &mut Report) -> anyhow::Result<()>,
-) -> Result<()> {
-    let session = CliSession::open(connection, "orlop").await?;
-    let mut report = Report::default();
-    let result = until_signal(command(&session, &mut report)).await;
-
+fn print_report(report: Report, output: OutputArgs, result: Result<()>) -> Result<()> {
     // An error must not look like an empty list.
     if result.is_err() && report.items.is_empty() {
         return result;
@@ -87,36 +83,21 @@ async fn run_and_print(
 // === impl ImageCommand ===
 
 impl ImageCommand {
-    async fn execute(&self, session: &CliSession, report: &mut Report) -> anyhow::Result<()> {
+    /// Returns the format of the result, and the task that adds the result to `report`.
+    fn prepare<'a>(&'a self, session: &'a CliSession, report: &'a mut Report) -> (OutputArgs, Task<'a>) {
         match self {
-            Self::Ls(arguments) => ls::run(arguments, session, report).await,
-            Self::Inspect(arguments) => inspect::run(arguments, session, report).await,
-            Self::History(arguments) => history::run(arguments, session, report).await,
-            Self::Tag(arguments) => tag::run(arguments, session, report).await,
-            Self::Rm(arguments) => rm::run(arguments, session, report).await,
-            Self::Prune(arguments) => prune::run(arguments, session, report).await,
-            Self::Pull(arguments) => pull::run(arguments, session, report).await,
-            Self::Push(arguments) => push::run(arguments, session, report).await,
-            Self::Import(arguments) => import::run(arguments, session, report).await,
-            Self::Export(arguments) => export::run(arguments, session).await,
-            Self::Commit(arguments) => commit::run(arguments, session, report).await,
-            Self::Save(arguments) => save::run(arguments, session).await,
-        }
-    }
-
-    fn output(&self) -> OutputArgs {
-        match self {
-            Self::Ls(arguments) => arguments.output,
-            Self::Inspect(arguments) => arguments.output,
-            Self::History(arguments) => arguments.output,
-            Self::Tag(arguments) => arguments.output,
-            Self::Rm(arguments) => arguments.output,
-            Self::Prune(arguments) => arguments.output,
-            Self::Pull(arguments) => arguments.output,
-            Self::Push(arguments) => arguments.output,
-            Self::Import(arguments) => arguments.output,
-            Self::Commit(arguments) => arguments.output,
-            Self::Export(_) | Self::Save(_) => OutputArgs::default(),
+            Self::Ls(args) => (args.output, ls::run(args, session, report).boxed_local()),
+            Self::Inspect(args) => (args.output, inspect::run(args, session, report).boxed_local()),
+            Self::History(args) => (args.output, history::run(args, session, report).boxed_local()),
+            Self::Tag(args) => (args.output, tag::run(args, session, report).boxed_local()),
+            Self::Rm(args) => (args.output, rm::run(args, session, report).boxed_local()),
+            Self::Prune(args) => (args.output, prune::run(args, session, report).boxed_local()),
+            Self::Pull(args) => (args.output, pull::run(args, session, report).boxed_local()),
+            Self::Push(args) => (args.output, push::run(args, session, report).boxed_local()),
+            Self::Import(args) => (args.output, import::run(args, session, report).boxed_local()),
+            Self::Export(args) => (OutputArgs::default(), export::run(args, session).boxed_local()),
+            Self::Commit(args) => (args.output, commit::run(args, session, report).boxed_local()),
+            Self::Save(args) => (OutputArgs::default(), save::run(args, session).boxed_local()),
         }
     }
 }

@@ -55,7 +55,7 @@ impl Setup {
         let session = session(&self.cluster.host);
         let mut report = Report::default();
         match cli.command {
-            AnyCommand::Other(command) => command.execute(&session, &mut report).await?,
+            AnyCommand::Other(command) => command.prepare(&session, &mut report).1.await?,
             AnyCommand::Load(arguments) => load::run(&arguments, &session, &mut report).await?,
         }
         Ok(report)
