@@ -9,6 +9,7 @@ mod archive;
 pub mod build;
 mod copy;
 mod error;
+mod file_mode;
 pub mod image;
 pub mod lookup;
 mod names;

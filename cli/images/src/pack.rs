@@ -13,11 +13,11 @@ use client::Client;
 use futures::future::LocalBoxFuture;
 use oci::{Descriptor, Digest, ImageName, Manifest, media_type};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use tar::{Builder, EntryType, Header};
 
 use crate::archive::spool::{LocalBlobs, Slice};
 use crate::copy::copy;
+use crate::file_mode::mode_and_inode;
 use crate::progress::Progress;
 use crate::registry::{Document, Repository};
 
@@ -48,33 +48,6 @@ struct Packer<W: Write> {
     private_file: Option<PathBuf>,
 }
 
-#[cfg(unix)]
-fn is_executable(metadata: &Metadata) -> bool {
-    std::os::unix::fs::MetadataExt::mode(metadata) & 0o100 != 0
-}
-
-/// Returns true, as Docker does on Windows.
-#[cfg(not(unix))]
-fn is_executable(_: &Metadata) -> bool {
-    true
-}
-
-#[cfg(unix)]
-fn is_private(metadata: &Metadata) -> bool {
-    !metadata.is_symlink() && std::os::unix::fs::MetadataExt::mode(metadata) & 0o004 == 0
-}
-
-#[cfg(not(unix))]
-fn is_private(_: &Metadata) -> bool {
-    false
-}
-
-fn digest_of(slice: &Slice) -> Result<Digest> {
-    let mut hash = Sha256::new();
-    io::copy(&mut io::BufReader::with_capacity(1 << 18, slice.clone()), &mut hash)?;
-    Ok(Digest::from_hash(hash.finalize().into()))
-}
-
 // === impl PackedImage ===
 
 impl PackedImage {
@@ -97,9 +70,9 @@ impl PackedImage {
             })
         };
         // Web servers make ETags of time and size, so other content needs another time. It lies between 2001 and 2010.
-        let content = digest_of(&write(0)?)?;
+        let content = write(0)?.digest()?;
         let layer = write(1_000_000_000 + u64::from_str_radix(&content.hex()[..7], 16)?)?;
-        let descriptor = Descriptor::new(media_type::OCI_LAYER, digest_of(&layer)?, layer.size());
+        let descriptor = Descriptor::new(media_type::OCI_LAYER, layer.digest()?, layer.size());
         let config = json!({
             "os": "linux",
             "architecture": "amd64",
@@ -137,11 +110,13 @@ impl<W: Write> Packer<W> {
         let failed = || format!("cannot read {}", path.display());
         self.files += 1;
         ensure!(self.files <= MAX_FILES, "it has more than {MAX_FILES} files; use a volume");
-        if is_private(metadata) || path.ends_with(".env") {
+        let (permissions, _) = mode_and_inode(metadata);
+        let is_private = !metadata.is_symlink() && permissions & 0o004 == 0;
+        if is_private || path.ends_with(".env") {
             self.private_file.get_or_insert_with(|| path.to_owned());
         }
         let mut header = Header::new_gnu();
-        let mode = if metadata.is_dir() || is_executable(metadata) { 0o755 } else { 0o644 };
+        let mode = if metadata.is_dir() || permissions & 0o100 != 0 { 0o755 } else { 0o644 };
         header.set_mode(mode);
         header.set_mtime(self.mtime);
         header.set_uid(self.owner);

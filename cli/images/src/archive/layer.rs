@@ -1,6 +1,6 @@
 //! Turns tar files into compressed layers.
 
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 
 use anyhow::{Context as _, Result};
 use flate2::Compression;
@@ -13,7 +13,6 @@ use super::spool::Slice;
 
 /// Two to three times as fast as the default level, for layers that are a few percent larger.
 const GZIP_LEVEL: Compression = Compression::new(2);
-const READ_BYTES: usize = 256 << 10;
 
 /// Compressed layer in a local file.
 #[derive(Clone)]
@@ -58,9 +57,7 @@ pub fn prepare(tar: &Slice, spool: &mut Slice, bar: &ProgressBar) -> Result<Laye
         }
         compressed => (compressed, check_tar(reader, io::sink())?, tar.clone()),
     };
-    let mut hash = Sha256::new();
-    io::copy(&mut BufReader::with_capacity(READ_BYTES, content.clone()), &mut hash)?;
-    let descriptor = Descriptor::new(media_type, Digest::from_hash(hash.finalize().into()), content.size());
+    let descriptor = Descriptor::new(media_type, content.digest()?, content.size());
     Ok(Layer { descriptor, diff_id, content })
 }
 

@@ -12,6 +12,7 @@ use futures::StreamExt as _;
 use indicatif::ProgressBar;
 use oci::{Descriptor, Digest, media_type};
 use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
 
 use crate::registry::Document;
 use crate::registry::response::{Chunks, MAX_DOCUMENT_BYTES};
@@ -95,6 +96,13 @@ impl Slice {
         let mut bytes = Vec::new();
         self.clone().read_to_end(&mut bytes)?;
         Ok(bytes.into())
+    }
+
+    /// Returns the digest of the content.
+    pub fn digest(&self) -> Result<Digest> {
+        let mut hash = Sha256::new();
+        io::copy(&mut BufReader::with_capacity(READ_BYTES as usize, self.clone()), &mut hash)?;
+        Ok(Digest::from_hash(hash.finalize().into()))
     }
 
     /// Returns the media type that a layer with this content has, which depends on its compression.

@@ -17,6 +17,8 @@ use dockerfile_core::{IgnoreRules, Wildcard};
 use oci::Digest;
 use sha2::{Digest as _, Sha256};
 
+use crate::file_mode::mode_and_inode;
+
 /// What to do about a file that cannot be sent.
 const ADVICE: &str = "add it to .dockerignore";
 const WRITE_FAILED: &str = "cannot copy the context to a temporary file; set TMPDIR to another directory";
@@ -79,19 +81,6 @@ pub struct Summary {
 pub struct ContentReader<'a> {
     copy: &'a File,
     left: Range<u64>,
-}
-
-/// Returns the permission bits, and the device with the inode.
-#[cfg(unix)]
-fn mode_and_inode(metadata: &Metadata) -> (u32, (u64, u64)) {
-    use std::os::unix::fs::MetadataExt as _;
-    (metadata.mode() & 0o7777, (metadata.dev(), metadata.ino()))
-}
-
-/// Returns the mode that Docker uses on Windows, and no inode.
-#[cfg(not(unix))]
-fn mode_and_inode(metadata: &Metadata) -> (u32, (u64, u64)) {
-    (if metadata.permissions().readonly() { 0o555 } else { 0o755 }, (0, 0))
 }
 
 #[cfg(unix)]
