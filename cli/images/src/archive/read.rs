@@ -107,16 +107,9 @@ fn index_files(input: &Slice) -> Result<BTreeMap<String, Slice>> {
     Ok(files)
 }
 
+/// Returns a path without `.`, `..` and a leading slash.
 fn normalized(path: &str) -> String {
-    let mut parts = Vec::new();
-    for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
-        if part == ".." {
-            parts.pop();
-        } else {
-            parts.push(part);
-        }
-    }
-    parts.join("/")
+    builder_core::resolve_path("/", path).trim_start_matches('/').to_owned()
 }
 
 fn read_oci(files: &BTreeMap<String, Slice>, entries: &[Descriptor]) -> Result<Archive> {

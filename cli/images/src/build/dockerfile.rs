@@ -48,16 +48,9 @@ impl Dockerfile {
     /// # Errors
     /// If the file cannot be read, is too large or is not UTF-8.
     pub fn read(context: &Path, file: Option<&Path>) -> Result<Self> {
-        let path =
-            match file {
-                Some(file) => Some(file.to_owned()).filter(|file| file != Path::new("-")),
-                None => {
-                    let found = Self::find(context);
-                    Some(found.with_context(|| {
-                        format!("{} has no Dockerfile; name one with -f", context.display())
-                    })?)
-                }
-            };
+        let missing = || format!("{} has no Dockerfile; name one with -f", context.display());
+        let file = file.map(Path::to_owned).or_else(|| Self::find(context)).with_context(missing)?;
+        let path = Some(file).filter(|file| file != Path::new("-"));
         let (name, bytes) = match &path {
             Some(path) => {
                 let bytes = File::open(path).and_then(|file| read_at_most(file, MAX_DOCKERFILE_SIZE));

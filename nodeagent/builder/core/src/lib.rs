@@ -30,8 +30,8 @@ pub use error::{PlanError, Warning};
 pub use graph::{Base, NeededImage, Plan, Planned, Stage};
 pub use image_config::{StepLayer, base_diff_ids};
 pub use options::{BuildOptions, DIRECTORY_PREFIX, directory_entry};
-pub use planner::MAX_IMAGES;
-pub use planner::{check, plan};
+pub use paths::resolve as resolve_path;
+pub use planner::{MAX_IMAGES, check, plan};
 pub use step::{
     Action, CacheMount, CopyFiles, CopySource, Mkdir, Mount, MountKind, Run, SecretVariable, Sharing, Source,
     Step,

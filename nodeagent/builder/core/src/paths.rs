@@ -1,7 +1,7 @@
 //! Lexical operations on paths in an image. They do not depend on the client's operating system.
 
 /// Returns the absolute path of `path` in `directory`, without `.`, `..` and empty components.
-pub(crate) fn resolve(directory: &str, path: &str) -> String {
+pub fn resolve(directory: &str, path: &str) -> String {
     let directory = if path.starts_with('/') { "" } else { directory };
     let mut components = Vec::new();
     for component in directory.split('/').chain(path.split('/')) {
