@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Result;
-use builder_core::{Base, ContextPath, Plan, Planned, StepLayer};
+use builder_core::{ContextPath, Plan, Planned};
 use oci::{Digest, Platform};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -35,15 +35,8 @@ pub struct Outline {
 
 /// Returns the configuration that the target of a plan gets.
 fn planned_config(plan: &Plan) -> Option<Value> {
-    let mut stage = plan.stages.last()?;
-    let mut steps = stage.steps.len();
-    while let Base::Stage(index) = stage.base {
-        stage = plan.stages.get(index)?;
-        steps += stage.steps.len();
-    }
-    let layers: Vec<_> = (0..steps).map(|_| StepLayer { diff_id: None, created: 0 }).collect();
     // Error ignored: the build itself reports an invalid configuration.
-    serde_json::from_slice(&plan.image_config(&layers).ok()?).ok()
+    serde_json::from_slice(&plan.config_without_layers().ok()?).ok()
 }
 
 // === impl BuildRequest ===

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use builder_core::{BuildOptions, Planned, StepLayer};
+use builder_core::{BuildOptions, Planned};
 use jiff::Timestamp;
 use oci::{Descriptor, Manifest, media_type};
 use serde_json::{Value, json};
@@ -69,9 +69,7 @@ pub fn apply_changes(config: &mut Value, changes: &[String]) -> Result<()> {
             Ok(Planned::NeedsImages(_)) => bail!("--change must not refer to other images"),
             Err(error) => bail!("invalid --change: {}", error.message),
         };
-    let steps =
-        plan.stages.iter().flat_map(|stage| &stage.steps).map(|_| StepLayer { diff_id: None, created: 0 });
-    let mut changed: Value = serde_json::from_slice(&plan.image_config(&steps.collect::<Vec<_>>())?)?;
+    let mut changed: Value = serde_json::from_slice(&plan.config_without_layers()?)?;
     config["config"] = changed["config"].take();
     let triggers = [triggers.as_ref(), config["config"].get("OnBuild")];
     let triggers: Vec<Value> =

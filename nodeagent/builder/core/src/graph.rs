@@ -2,8 +2,7 @@
 
 use oci::{ConfigFile, Platform};
 
-use crate::error::{PlanError, Warning};
-use crate::image_config::{self, Executed, StepLayer};
+use crate::error::Warning;
 use crate::step::Step;
 
 /// Result of [`crate::plan`].
@@ -65,12 +64,9 @@ pub enum Base {
     Stage(usize),
 }
 
-// === impl Plan ===
-
-impl Plan {
-    /// Returns the configuration of the image as JSON. `layers` has the result of each step of the target and of the
-    /// stages that it is based on, in the order in which they ran. The same arguments give the same bytes.
-    pub fn image_config(&self, layers: &[StepLayer]) -> Result<Vec<u8>, PlanError> {
-        image_config::finish(self.image.clone(), &self.instructions, layers, self.source_date_epoch)
-    }
+/// Instruction that gets an entry in the history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Executed {
+    pub created_by: String,
+    pub is_step: bool,
 }

@@ -5,6 +5,7 @@ use oci::{ConfigFile, Digest, HistoryEntry, Platform};
 use serde_json::Value;
 
 use crate::error::{PlanError, refuse};
+use crate::graph::{Executed, Plan};
 
 /// Maximum size of a configuration in bytes, of a base image and of the result.
 const MAX_SIZE: usize = 4 << 20;
@@ -30,13 +31,6 @@ pub struct StepLayer {
     pub diff_id: Option<Digest>,
     /// Time at which the step ran, in seconds since 1970. For a cached step, that of the build that ran it.
     pub created: i64,
-}
-
-/// Instruction that gets an entry in the history.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Executed {
-    pub created_by: String,
-    pub is_step: bool,
 }
 
 /// Returns the digests of the uncompressed layers in the configuration of an image, lowest first.
@@ -80,51 +74,57 @@ pub(crate) fn default_platform(image: &mut ConfigFile, platform: &Platform) {
     }
 }
 
-/// Returns the JSON, with the instructions of the build and the results of their steps. It depends on nothing but the
-/// arguments.
-pub(crate) fn finish(
-    mut image: ConfigFile,
-    instructions: &[Executed],
-    layers: &[StepLayer],
-    epoch: Option<i64>,
-) -> Result<Vec<u8>, PlanError> {
-    let steps = instructions.iter().filter(|instruction| instruction.is_step).count();
-    if steps != layers.len() {
-        refuse!("the image has {steps} steps, but the results of {} were given", layers.len());
+impl Plan {
+    /// Returns the configuration of the image as JSON, as if no step had changed a file.
+    pub fn config_without_layers(&self) -> Result<Vec<u8>, PlanError> {
+        let steps = self.instructions.iter().filter(|instruction| instruction.is_step);
+        self.image_config(&Vec::from_iter(steps.map(|_| StepLayer { diff_id: None, created: 0 })))
     }
 
-    // An instruction that is not a step has the time of the previous step, or else of the first.
-    let history = image.history.get_or_insert_default();
-    let base_time =
-        image.created.take().or_else(|| history.iter().rev().find_map(|entry| entry.created.clone()));
-    let mut time = match epoch.or(layers.first().map(|layer| layer.created)) {
-        Some(seconds) => Some(format_time(seconds)?),
-        None => base_time,
-    };
-
-    let mut layers = layers.iter();
-    for Executed { created_by, is_step } in instructions.iter().cloned() {
-        let layer = if is_step { layers.next() } else { None };
-        if let Some(layer) = layer {
-            time = Some(format_time(epoch.unwrap_or(layer.created))?);
+    /// Returns the configuration of the image as JSON. `layers` has the result of each step of the target and of the
+    /// stages that it is based on, in the order in which they ran. The same arguments give the same bytes.
+    pub fn image_config(&self, layers: &[StepLayer]) -> Result<Vec<u8>, PlanError> {
+        let mut image = self.image.clone();
+        let epoch = self.source_date_epoch;
+        let steps = self.instructions.iter().filter(|instruction| instruction.is_step).count();
+        if steps != layers.len() {
+            refuse!("the image has {steps} steps, but the results of {} were given", layers.len());
         }
-        let diff_id = layer.and_then(|layer| layer.diff_id.clone());
-        let other = [("comment", HISTORY_COMMENT.to_owned()), ("created_by", created_by)];
-        let other = other.into_iter().map(|(field, text)| (field.to_owned(), Value::String(text))).collect();
-        history.push(HistoryEntry { created: time.clone(), other, empty_layer: diff_id.is_none() });
-        image.rootfs.diff_ids.extend(diff_id);
-    }
 
-    image.created = time;
-    image.rootfs.kind = "layers".to_owned();
-    let json = serde_json::to_vec(&image).map_err(PlanError::new)?;
-    if json.len() > MAX_SIZE {
-        refuse!(
-            "the configuration of the image would be larger than {} MiB; move long scripts into files",
-            MAX_SIZE >> 20
-        );
+        // An instruction that is not a step has the time of the previous step, or else of the first.
+        let history = image.history.get_or_insert_default();
+        let base_time =
+            image.created.take().or_else(|| history.iter().rev().find_map(|entry| entry.created.clone()));
+        let mut time = match epoch.or(layers.first().map(|layer| layer.created)) {
+            Some(seconds) => Some(format_time(seconds)?),
+            None => base_time,
+        };
+
+        let mut layers = layers.iter();
+        for Executed { created_by, is_step } in self.instructions.iter().cloned() {
+            let layer = if is_step { layers.next() } else { None };
+            if let Some(layer) = layer {
+                time = Some(format_time(epoch.unwrap_or(layer.created))?);
+            }
+            let diff_id = layer.and_then(|layer| layer.diff_id.clone());
+            let other = [("comment", HISTORY_COMMENT.to_owned()), ("created_by", created_by)];
+            let other =
+                other.into_iter().map(|(field, text)| (field.to_owned(), Value::String(text))).collect();
+            history.push(HistoryEntry { created: time.clone(), other, empty_layer: diff_id.is_none() });
+            image.rootfs.diff_ids.extend(diff_id);
+        }
+
+        image.created = time;
+        image.rootfs.kind = "layers".to_owned();
+        let json = serde_json::to_vec(&image).map_err(PlanError::new)?;
+        if json.len() > MAX_SIZE {
+            refuse!(
+                "the configuration of the image would be larger than {} MiB; move long scripts into files",
+                MAX_SIZE >> 20
+            );
+        }
+        Ok(json)
     }
-    Ok(json)
 }
 
 fn format_time(seconds: i64) -> Result<String, PlanError> {

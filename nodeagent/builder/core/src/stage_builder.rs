@@ -7,7 +7,7 @@ use dockerfile_core::{ExpandError, Expander, Variables};
 use oci::ConfigFile;
 
 use crate::error::{PlanError, Warning, refuse};
-use crate::image_config::Executed;
+use crate::graph::Executed;
 use crate::options::BuildOptions;
 use crate::step::{Action, Source, Step};
 use crate::{paths, progress};
