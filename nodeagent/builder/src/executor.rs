@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use build_protocol::Event;
-use builder_core::{Action, Base, Source, Stage, Step};
+use builder_core::{Action, Source, Stage, Step};
 use futures::TryStreamExt;
 use futures::channel::mpsc::UnboundedSender;
 use futures::stream::FuturesUnordered;
@@ -20,7 +20,7 @@ use crate::{copy_step, eviction, integrity, run_step};
 
 /// Returns the indices of the target and the stages that it is based on, the target first.
 pub fn target_chain(stages: &[Stage]) -> Vec<usize> {
-    let base = |index: &usize| if let Base::Stage(base) = stages[*index].base { Some(base) } else { None };
+    let base = |index: &usize| if let Source::Stage(base) = stages[*index].base { Some(base) } else { None };
     std::iter::successors(stages.len().checked_sub(1), base).collect()
 }
 
@@ -35,12 +35,7 @@ pub async fn run_stages(build: &Build, image_steps: UnboundedSender<StepResult>)
 
 async fn run_stage(build: &Build, index: usize, results: Option<&UnboundedSender<StepResult>>) -> Result<()> {
     let stage = &build.plan.stages[index];
-    let base = match &stage.base {
-        Base::Scratch => Source::Scratch,
-        Base::Image(name) => Source::Image(name.clone()),
-        Base::Stage(index) => Source::Stage(*index),
-    };
-    let mut snapshot = build.snapshot(&base).await?;
+    let mut snapshot = build.snapshot(&stage.base).await?;
     for step in &stage.steps {
         wait_for_stages(build, step, &snapshot).await?;
         let report = build.events.step(&step.name);

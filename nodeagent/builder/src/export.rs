@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use builder_core::{Base, StepLayer};
+use builder_core::{Source, StepLayer};
 use futures::channel::mpsc::{self, UnboundedReceiver};
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
@@ -63,7 +63,7 @@ pub async fn build_image(build: &Build, store: &Arc<BlobStore>) -> Result<Descri
 /// Returns the layers of the target's base image.
 async fn base_blobs(build: &Build) -> Result<Vec<Blob>> {
     let root = executor::target_chain(&build.plan.stages).pop().map(|index| &build.plan.stages[index].base);
-    let Some(Base::Image(name)) = root else { return Ok(Vec::new()) };
+    let Some(Source::Image(name)) = root else { return Ok(Vec::new()) };
     let image = build.image(name)?;
     let paths = image.download().await?.to_vec();
     // The blob store syncs them too, but then the user waits for it.

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use build_protocol::{Event, Failure, FrameReader, KEEP_ALIVE_INTERVAL, Request, Start, write_frame};
-use builder_core::{Base, BuildOptions, MAX_IMAGES, Plan, Planned};
+use builder_core::{BuildOptions, MAX_IMAGES, Plan, Planned, Source};
 use cri::build::BuildPod;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
@@ -328,7 +328,7 @@ impl Session<'_> {
         };
 
         for stage in &plan.stages {
-            if let Base::Image(name) = &stage.base
+            if let Source::Image(name) = &stage.base
                 && let Some(image) = images.get_mut(name)
             {
                 image.step_name.clone_from(&stage.base_name);

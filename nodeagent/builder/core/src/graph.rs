@@ -3,7 +3,7 @@
 use oci::{ConfigFile, Platform};
 
 use crate::error::Warning;
-use crate::step::Step;
+use crate::step::{Source, Step};
 
 /// Result of [`crate::plan`].
 #[derive(Clone, Debug, PartialEq)]
@@ -45,23 +45,12 @@ pub struct Stage {
     pub name: String,
     /// Line of `FROM`.
     pub line: usize,
-    /// File system that the stage begins with.
-    pub base: Base,
+    /// File system that the stage begins with: an image, an earlier stage or [`Source::Scratch`].
+    pub base: Source,
     /// Name of the `FROM` in the progress output: `[build 1/5] FROM debian:bookworm`. Empty unless it is an image.
     pub base_name: String,
     /// Steps, in order.
     pub steps: Vec<Step>,
-}
-
-/// File system that a [`Stage`] begins with.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Base {
-    /// Empty file system.
-    Scratch,
-    /// Image: a key of the configurations that [`crate::plan`] was given.
-    Image(String),
-    /// Result of a stage: a lower index into [`Plan::stages`].
-    Stage(usize),
 }
 
 /// Instruction that gets an entry in the history.

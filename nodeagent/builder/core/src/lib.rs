@@ -27,7 +27,7 @@ mod tests;
 pub use chmod::Chmod;
 pub use context_paths::{ContextPath, INCOMPLETE_CONTEXT};
 pub use error::{PlanError, Warning};
-pub use graph::{Base, NeededImage, Plan, Planned, Stage};
+pub use graph::{NeededImage, Plan, Planned, Stage};
 pub use image_config::{StepLayer, base_diff_ids};
 pub use options::{BuildOptions, DIRECTORY_PREFIX, directory_entry};
 pub use paths::resolve as resolve_path;

@@ -6,7 +6,7 @@ use oci::Platform;
 
 use crate::context_paths::INCOMPLETE_CONTEXT;
 use crate::error::{PlanError, Warning, refuse};
-use crate::graph::{Base, NeededImage, Plan, Planned, Stage};
+use crate::graph::{NeededImage, Plan, Planned, Stage};
 use crate::instructions::Operation;
 use crate::options::{BuildOptions, DIRECTORY_PREFIX, parse_epoch};
 use crate::outline::Outline;
@@ -247,9 +247,9 @@ impl<'a> Planner<'a> {
     ) -> Result<(Stage, StageState), PlanError> {
         let written = &self.outline.stages[stage.index];
         let (base, state) = match stage.base {
-            Source::Image(name) => (Base::Image(name), stage.state),
-            Source::Stage(index) => (Base::Stage(index), states[index].clone()),
-            Source::Scratch | Source::Context | Source::Directory(_) => (Base::Scratch, stage.state),
+            Source::Image(name) => (Source::Image(name), stage.state),
+            Source::Stage(index) => (Source::Stage(index), states[index].clone()),
+            Source::Scratch | Source::Context | Source::Directory(_) => (Source::Scratch, stage.state),
         };
         let mut builder = StageBuilder::new(&mut self.shared, state, &stage.sources)
             .map_err(|error| error.at(written.line))?;
@@ -260,14 +260,14 @@ impl<'a> Planner<'a> {
 
         let name = written.name.clone().unwrap_or_else(|| format!("stage-{}", stage.index));
         let shown_name = (self.outline.stages.len() > 1 || written.name.is_some()).then_some(name.as_str());
-        let pulls = usize::from(matches!(base, Base::Image(_)));
+        let pulls = usize::from(matches!(base, Source::Image(_)));
         let total = pulls + steps.len();
         for (done, step) in steps.iter_mut().enumerate() {
             step.name.insert_str(0, &progress::prefix(shown_name, pulls + done + 1, total));
         }
         let base_name = match &base {
-            Base::Image(image) => format!("{}FROM {image}", progress::prefix(shown_name, 1, total)),
-            Base::Scratch | Base::Stage(_) => String::new(),
+            Source::Image(image) => format!("{}FROM {image}", progress::prefix(shown_name, 1, total)),
+            _ => String::new(),
         };
         Ok((Stage { name, line: written.line, base, base_name, steps }, state))
     }

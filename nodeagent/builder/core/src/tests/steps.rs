@@ -9,7 +9,7 @@ fn dependencies(stage: &Stage) -> Vec<usize> {
     let mut stages: Vec<usize> = read
         .filter_map(|source| if let Source::Stage(index) = source { Some(*index) } else { None })
         .collect();
-    if let Base::Stage(index) = stage.base {
+    if let Source::Stage(index) = stage.base {
         stages.push(index);
     }
     stages.sort_unstable();
