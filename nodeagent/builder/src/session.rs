@@ -28,7 +28,7 @@ use crate::claims::{Claim, Want};
 use crate::error::{BuildError, Cannot, Result};
 use crate::events::Events;
 use crate::secrets::{MIN_SEARCHED_BYTES, Secrets};
-use crate::transfer::{Chunk, Transfer};
+use crate::transfer::Transfer;
 use crate::{eviction, export};
 
 /// Maximum numbers of running builds. The agent holds their contexts in its own memory.
@@ -201,11 +201,9 @@ async fn read_requests(reader: &mut FrameReader<impl AsyncRead + Unpin>, transfe
     loop {
         let request = reader.read().await.and_then(|request| request.map(Request::decompressed).transpose());
         match request.cannot("read from the client")? {
-            Some(Request::Data { digest, bytes, last }) => {
-                transfer.deliver(Chunk { digest, bytes, last }).await?
-            }
+            Some(Request::Data(chunk)) => transfer.deliver(chunk).await?,
             // No frame is compressed any more.
-            Some(Request::KeepAlive | Request::Compressed { .. }) => {}
+            Some(Request::KeepAlive | Request::Compressed(_)) => {}
             Some(Request::Start(_)) => return Err(BuildError::new("the client has started the build twice")),
             None => return Err(BuildError::new("the client has cancelled the build")),
         }

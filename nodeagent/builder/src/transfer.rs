@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use build_protocol::{Event, MAX_NEEDED_DIGESTS};
-use bytes::Bytes;
+use build_protocol::{Chunk, Event, MAX_NEEDED_DIGESTS};
 use oci::Digest;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Mutex, mpsc};
@@ -22,13 +21,6 @@ use crate::integrity;
 /// Maximum number of chunks that wait for the disk.
 const QUEUED_CHUNKS: usize = 32;
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Part of a listing or file.
-pub struct Chunk {
-    pub digest: Digest,
-    pub bytes: Bytes,
-    pub last: bool,
-}
 
 /// Requests to the client, and its answers.
 pub struct Transfer {

@@ -67,9 +67,7 @@ pub(super) async fn read_requests(
             // Waiting for a node that is not there yet would hide that the client disconnects.
             Ok(Some(Request::KeepAlive)) => drop(requests.try_send(Request::KeepAlive)),
             // If the node no longer reads, its events say why.
-            Ok(Some(data @ (Request::Data { .. } | Request::Compressed { .. }))) => {
-                drop(requests.send(data).await)
-            }
+            Ok(Some(data @ (Request::Data(_) | Request::Compressed(_)))) => drop(requests.send(data).await),
             Ok(Some(Request::Start(_))) => return Abort::failed(FrameError::Invalid),
             Ok(None) => return Abort::DISCONNECTED,
             Err(error) => return Abort::of_client(&error),

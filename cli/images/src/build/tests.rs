@@ -35,7 +35,7 @@ impl FakeNode {
         self.send(Event::Need(vec![digest.clone()])).await;
         let mut content = Vec::new();
         loop {
-            let Request::Data { bytes, last, .. } =
+            let Request::Data(build_protocol::Chunk { bytes, last, .. }) =
                 FrameReader::new(&mut self.connection).read::<Request>().await.ok()??.decompressed().unwrap()
             else {
                 continue;

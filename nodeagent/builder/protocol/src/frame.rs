@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::MAX_CHUNK_BYTES;
-use crate::messages::{Event, Request};
+use crate::messages::{Chunk, Event, Request};
 
 /// Maximum size of a frame.
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
@@ -66,16 +66,14 @@ impl Frame for Event {
 
 impl Frame for Request {
     fn encode(&self, buffer: &mut Vec<u8>) -> Result<(), FrameError> {
-        let (encoding, digest, bytes) = match self {
-            Request::Data { digest, bytes, last } => (if *last { LAST_DATA } else { DATA }, digest, bytes),
-            Request::Compressed { digest, bytes, last } => {
-                (if *last { LAST_COMPRESSED } else { COMPRESSED }, digest, bytes)
-            }
+        let (encoding, chunk) = match self {
+            Request::Data(chunk) => (if chunk.last { LAST_DATA } else { DATA }, chunk),
+            Request::Compressed(chunk) => (if chunk.last { LAST_COMPRESSED } else { COMPRESSED }, chunk),
             Request::Start(_) | Request::KeepAlive => return encode_json(self, buffer),
         };
         buffer.push(encoding);
-        buffer.extend_from_slice(digest.hex().as_bytes());
-        buffer.extend_from_slice(bytes);
+        buffer.extend_from_slice(chunk.digest.hex().as_bytes());
+        buffer.extend_from_slice(&chunk.bytes);
         Ok(())
     }
 
@@ -91,7 +89,7 @@ impl Frame for Request {
         } else if bytes.len() > MAX_CHUNK_BYTES {
             Err(FrameError::Invalid)
         } else {
-            Ok(Request::Compressed { digest, bytes, last })
+            Ok(Request::Compressed(Chunk { digest, bytes, last }))
         }
     }
 }
@@ -101,15 +99,15 @@ impl Request {
     pub fn data(digest: Digest, bytes: Bytes, last: bool) -> Self {
         match zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL) {
             Ok(small) if small.len() < bytes.len() - bytes.len() / 16 => {
-                Request::Compressed { digest, bytes: small.into(), last }
+                Request::Compressed(Chunk { digest, bytes: small.into(), last })
             }
-            _ => Request::Data { digest, bytes, last },
+            _ => Request::Data(Chunk { digest, bytes, last }),
         }
     }
 
     /// Turns [`Request::Compressed`] into [`Request::Data`], and returns other frames as they are.
     pub fn decompressed(self) -> Result<Self, FrameError> {
-        let Request::Compressed { digest, bytes, last } = self else { return Ok(self) };
+        let Request::Compressed(Chunk { digest, bytes, last }) = self else { return Ok(self) };
         // This allocates no window, whatever the header of the data asks for.
         let bytes = zstd::bulk::decompress(&bytes, MAX_CHUNK_BYTES).map_err(|_| FrameError::Invalid)?;
         Request::checked_data(digest, bytes.into(), last)
@@ -118,8 +116,8 @@ impl Request {
     /// Returns the size on the connection of a frame with data, and 0 for other frames.
     pub fn transferred_bytes(&self) -> usize {
         match self {
-            Request::Data { bytes, .. } | Request::Compressed { bytes, .. } => {
-                HEADER_BYTES + 1 + HEX_DIGEST_BYTES + bytes.len()
+            Request::Data(chunk) | Request::Compressed(chunk) => {
+                HEADER_BYTES + 1 + HEX_DIGEST_BYTES + chunk.bytes.len()
             }
             Request::Start(_) | Request::KeepAlive => 0,
         }
@@ -129,7 +127,7 @@ impl Request {
         if bytes.len() > MAX_CHUNK_BYTES || (bytes.is_empty() && !last) {
             return Err(FrameError::Invalid);
         }
-        Ok(Request::Data { digest, bytes, last })
+        Ok(Request::Data(Chunk { digest, bytes, last }))
     }
 }
 
@@ -194,7 +192,8 @@ mod tests {
 
     #[tokio::test]
     async fn frames_survive_a_stream_that_delivers_single_bytes() {
-        let data = |bytes, last| Request::Data { digest: Digest::of(b"a"), bytes: Bytes::from(bytes), last };
+        let data =
+            |bytes, last| Request::Data(Chunk { digest: Digest::of(b"a"), bytes: Bytes::from(bytes), last });
         let frames = vec![data("abc", false), Request::KeepAlive, data("", true)];
         let (mut near, far) = tokio::io::duplex(1);
         let sent = frames.clone();
@@ -231,7 +230,7 @@ mod tests {
             write_frame(&mut sent, &frame).await.unwrap();
             assert!(sent.len() == frame.transferred_bytes() && sent.len() <= limit, "{}", sent.len());
             let received: Request = FrameReader::new(&sent[..]).read().await.unwrap().unwrap();
-            assert_eq!(received.decompressed().unwrap(), Request::Data { digest, bytes, last: true });
+            assert_eq!(received.decompressed().unwrap(), Request::Data(Chunk { digest, bytes, last: true }));
         }
     }
 
@@ -241,7 +240,8 @@ mod tests {
         for bytes in
             [compress(MAX_CHUNK_BYTES + 1), compress(MAX_CHUNK_BYTES).repeat(2), compress(0), vec![1; 9]]
         {
-            let frame = Request::Compressed { digest: Digest::of(b"a"), bytes: bytes.into(), last: false };
+            let frame =
+                Request::Compressed(Chunk { digest: Digest::of(b"a"), bytes: bytes.into(), last: false });
             assert!(matches!(frame.decompressed(), Err(FrameError::Invalid)));
         }
     }

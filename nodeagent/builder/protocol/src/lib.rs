@@ -15,7 +15,7 @@ pub use listing::{
     Entry, EntryKind, Listing, ListingError, MAX_CONTEXT_BYTES, MAX_CONTEXT_DEPTH, MAX_CONTEXT_ENTRIES,
     MAX_LISTING_BYTES, MAX_LISTING_LEVELS, encode_directory,
 };
-pub use messages::{Event, Failure, PodOptions, Request, Secret, Start, StepId};
+pub use messages::{Chunk, Event, Failure, PodOptions, Request, Secret, Start, StepId};
 
 /// Value of the `Upgrade` header.
 pub const UPGRADE_PROTOCOL: &str = "orlop-build.v1";

@@ -16,26 +16,23 @@ pub enum Request {
     Start(Box<Start>),
     /// Part of a listing or file that an [`Event::Need`] has named. Each is sent completely before the next one begins.
     #[serde(skip)]
-    Data {
-        /// Digest of the whole content.
-        digest: Digest,
-        /// At most [`MAX_CHUNK_BYTES`](crate::MAX_CHUNK_BYTES). Only the last part may be empty.
-        bytes: Bytes,
-        /// Whether the content ends here.
-        last: bool,
-    },
-    /// [`Request::Data`] whose bytes are compressed. See [`Request::data`] and [`Request::decompressed`].
+    Data(Chunk),
+    /// [`Request::Data`] whose bytes are a Zstandard frame. See [`Request::data`] and [`Request::decompressed`].
     #[serde(skip)]
-    Compressed {
-        /// Digest of the whole content, uncompressed.
-        digest: Digest,
-        /// Zstandard frame. Both it and its content have at most [`MAX_CHUNK_BYTES`](crate::MAX_CHUNK_BYTES).
-        bytes: Bytes,
-        /// Whether the content ends here.
-        last: bool,
-    },
+    Compressed(Chunk),
     /// Frame without an effect.
     KeepAlive,
+}
+
+/// Part of a listing or file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Chunk {
+    /// Digest of the whole content, uncompressed.
+    pub digest: Digest,
+    /// At most [`MAX_CHUNK_BYTES`](crate::MAX_CHUNK_BYTES), also after decompression. Only the last part may be empty.
+    pub bytes: Bytes,
+    /// Whether the content ends here.
+    pub last: bool,
 }
 
 /// What to build.
