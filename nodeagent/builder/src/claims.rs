@@ -54,6 +54,19 @@ impl Claims {
         Some(Claim { claims: Arc::clone(self), names })
     }
 
+    /// Like [`Self::claim`], but first runs `announce` if it has to wait.
+    pub async fn claim_or_announce(
+        self: &Arc<Self>,
+        wants: &[Want],
+        announce: impl Future<Output = ()>,
+    ) -> Claim {
+        if let Some(claim) = self.try_claim(wants) {
+            return claim;
+        }
+        announce.await;
+        self.claim(wants).await
+    }
+
     /// Waits until all locks are free, and takes them.
     pub async fn claim(self: &Arc<Self>, wants: &[Want]) -> Claim {
         loop {

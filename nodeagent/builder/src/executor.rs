@@ -152,14 +152,9 @@ async fn exposed_secrets(build: &Build, step: &Step) -> Result<Secrets> {
 
 /// Waits for a stage or a build that runs the same step, whose result is then in the cache.
 async fn claim(build: &Build, step: &Step, key: &Digest) -> Claim {
-    let claims = &build.lease.cache.claims;
     let wants = [build.lease.want(&format!("step/{key}"), 1)];
-    if let Some(claim) = claims.try_claim(&wants) {
-        return claim;
-    }
     let status = format!("line {}: waiting for the same step of another stage or build", step.line);
-    build.events.send(Event::Status(status)).await;
-    claims.claim(&wants).await
+    build.lease.cache.claims.claim_or_announce(&wants, build.events.send(Event::Status(status))).await
 }
 
 /// Returns the first intact result that the cache has under one of the keys.

@@ -88,14 +88,8 @@ async fn claim_caches<'a>(
         }
     }
     let (ids, wants): (Vec<&str>, Vec<Want>) = wants.into_iter().unzip();
-    let claims = &build.lease.cache.claims;
-    let claim = match claims.try_claim(&wants) {
-        Some(claim) => claim,
-        None => {
-            report.note("waiting for a cache mount that another step uses").await;
-            claims.claim(&wants).await
-        }
-    };
+    let announce = report.note("waiting for a cache mount that another step uses");
+    let claim = build.lease.cache.claims.claim_or_announce(&wants, announce).await;
     let names = claim.names.iter().map(|name| name.rsplit('/').next().unwrap_or(name).to_owned());
     let directories = ids.into_iter().zip(names).collect();
     (claim, directories)

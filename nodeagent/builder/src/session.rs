@@ -278,14 +278,9 @@ impl Session<'_> {
     }
 
     async fn wait_for_turn(&self) -> Claim {
-        let claims = &self.lease.cache.claims;
         let wants = [Want::one_of("build", MAX_BUILDS), self.lease.want("build", MAX_BUILDS_OF_NAMESPACE)];
-        if let Some(claim) = claims.try_claim(&wants) {
-            return claim;
-        }
-
-        self.events.send(Event::Status("waiting for other builds on the node to end".to_owned())).await;
-        claims.claim(&wants).await
+        let status = Event::Status("waiting for other builds on the node to end".to_owned());
+        self.lease.cache.claims.claim_or_announce(&wants, self.events.send(status)).await
     }
 
     /// Plans the build, and resolves the images that it needs.
