@@ -11,7 +11,6 @@ use futures::{StreamExt, TryStreamExt};
 use image::{BlobError, BlobStore, ContentStore};
 use oci::{Descriptor, Digest, ImageName, Manifest, media_type};
 use registry_core::image::BASES;
-use serde::{Deserialize, Serialize};
 
 use crate::build::{Build, StepResult};
 use crate::cache::{Kind, Lease, WRITE, key_of};
@@ -25,16 +24,8 @@ const STORE: &str = "store the image on the node";
 /// Compressed layer in the cache.
 type Blob = (Descriptor, PathBuf);
 
-/// Record of the archive of a step's layer.
-#[derive(Serialize, Deserialize)]
-enum Packed {
-    /// The step has changed nothing.
-    Empty,
-    Archive {
-        blob: Box<Descriptor>,
-        diff_id: Digest,
-    },
-}
+/// Record of the archive of a step's layer, with its diff id. `None` if the step has changed nothing.
+type Packed = Option<(Digest, Descriptor)>;
 
 /// Runs the build, and returns the descriptor of the image's manifest.
 pub async fn build_image(build: &Build, store: &Arc<BlobStore>) -> Result<Descriptor> {
@@ -106,29 +97,23 @@ async fn pack_all(
 fn pack(lease: &Lease, step: &StepResult, epoch: Option<i64>) -> Result<Option<(Digest, Blob)>> {
     let Some(layer) = &step.layer else { return Ok(None) };
     let key = key_of(&["packed", &step.id]);
-    match lease.record(&key) {
-        Some(Packed::Empty) => return Ok(None),
-        Some(Packed::Archive { blob, diff_id }) => {
-            if let Some(path) = lease.find(Kind::Blob, blob.digest.hex()) {
-                return Ok(Some((diff_id, (*blob, path))));
-            }
+    if let Some(packed) = lease.record::<Packed>(&key) {
+        let Some((diff_id, blob)) = packed else { return Ok(None) };
+        if let Some(path) = lease.find(Kind::Blob, blob.digest.hex()) {
+            return Ok(Some((diff_id, (blob, path))));
         }
-        None => {}
     }
     let path = lease.temporary();
     let file = File::create_new(&path).cannot(WRITE)?;
     let packed = layers::pack(layer, &file, epoch, &lease.budget)?;
     if packed.is_empty {
-        return lease.set_record(&key, &Packed::Empty).map(|()| None);
+        return lease.set_record(&key, &Packed::None).map(|()| None);
     }
     // The blob store syncs it too, but then the user waits for it.
     file.sync_data().cannot(WRITE)?;
     let path = lease.insert(Kind::Blob, packed.digest.hex(), &path)?;
     let blob = Descriptor::new(media_type::OCI_LAYER_GZIP, packed.digest, packed.size);
-    lease.set_record(
-        &key,
-        &Packed::Archive { blob: Box::new(blob.clone()), diff_id: packed.diff_id.clone() },
-    )?;
+    lease.set_record(&key, &Packed::Some((packed.diff_id.clone(), blob.clone())))?;
     Ok(Some((packed.diff_id, (blob, path))))
 }
 

@@ -29,4 +29,4 @@ mod tests;
 mod transfer;
 
 pub use containers::{ContainerApi, Containers};
-pub use session::{Builder, BuilderConfig};
+pub use session::Builder;

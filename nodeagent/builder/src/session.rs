@@ -41,16 +41,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client that reads nothing for this long is gone.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Configuration of a [`Builder`].
-pub struct BuilderConfig {
-    /// Directory of the cache. It is created by the first build, and belongs to this builder alone.
-    pub dir: PathBuf,
-    /// Source of base images.
-    pub images: Arc<ImageStore>,
-    /// Destination of the images that are built.
-    pub blobs: Arc<BlobStore>,
-}
-
 /// Builder of a node.
 pub struct Builder {
     pub(crate) cache: Arc<Cache>,
@@ -75,11 +65,17 @@ struct Session<'a> {
 impl Builder {
     /// Removes what the builds of an earlier process have left unfinished, and starts the maintenance of the cache.
     ///
+    /// The first build creates the cache in `dir`, which belongs to this builder alone. Base images come from `images`,
+    /// and built images go to `blobs`.
+    ///
     /// # Errors
     /// If the cache exists, and cannot be read or cleaned.
-    pub fn open(config: BuilderConfig) -> BoxFuture<'static, io::Result<Arc<Builder>>> {
+    pub fn open(
+        dir: PathBuf,
+        images: Arc<ImageStore>,
+        blobs: Arc<BlobStore>,
+    ) -> BoxFuture<'static, io::Result<Arc<Builder>>> {
         Box::pin(async move {
-            let BuilderConfig { dir, images, blobs } = config;
             let cache = Arc::new(Cache::new(std::path::absolute(dir)?));
 
             let recovered = Arc::clone(&cache);

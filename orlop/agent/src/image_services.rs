@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use builder::{Builder, BuilderConfig, ContainerApi, Containers};
+use builder::{Builder, ContainerApi, Containers};
 use cri::RuntimeError;
 use cri::build::{BuildPod, ContainerFiles};
 use futures::future::BoxFuture;
@@ -36,8 +36,8 @@ impl NodeImageServices {
     ) -> Result<Self> {
         // Shims have another working directory.
         let dir = std::path::absolute(state_dir.join(BUILDS_DIR))?;
-        let config = BuilderConfig { dir, images: Arc::clone(runtime.images()), blobs: Arc::clone(&blobs) };
-        let builder = Builder::open(config).await.context("cannot open the build cache")?;
+        let opened = Builder::open(dir, Arc::clone(runtime.images()), Arc::clone(&blobs)).await;
+        let builder = opened.context("cannot open the build cache")?;
         let containers = Arc::new(RuntimeContainers(Arc::clone(runtime)));
         let api = ContainerApi::new(containers, blobs, Some(Arc::clone(&builder)));
         Ok(NodeImageServices { api, builder, images: Arc::clone(runtime.images()) })

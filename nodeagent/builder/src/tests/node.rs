@@ -23,7 +23,7 @@ use oci::{Digest, Manifest, Platform};
 use parking_lot::Mutex;
 use tokio::sync::Barrier;
 
-use crate::{Builder, BuilderConfig};
+use crate::Builder;
 
 /// Pod whose shell knows a few commands, separated by `;`.
 pub struct Pod {
@@ -199,8 +199,7 @@ impl Node {
         });
         let images = images.unwrap();
         let blobs = BlobStore::open(&dir.path().join("blobs")).unwrap();
-        let builder =
-            Builder::open(BuilderConfig { dir: dir.path().join("cache"), images, blobs }).await.unwrap();
+        let builder = Builder::open(dir.path().join("cache"), images, blobs).await.unwrap();
         Self { dir, builder, pod: Pod::new("team") }
     }
 
