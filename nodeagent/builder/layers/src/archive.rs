@@ -236,7 +236,7 @@ impl Unpacker<'_, '_> {
             Some((_, directory)) => directory,
             None => {
                 let directory = resolve_below(&self.writer.view, self.root, parent(&name))?;
-                self.writer.create_directories(&directory, 0o755, None)?;
+                self.writer.create_directories(&directory, None)?;
                 directory
             }
         };

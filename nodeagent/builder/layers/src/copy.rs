@@ -13,10 +13,7 @@ use crate::owner::Owner;
 use crate::selection::{Match, Selection};
 use crate::stack::LayerStack;
 use crate::tree::{Kind, Metadata, Tree, clean, lookup, parent, resolve};
-use crate::writer::{LayerWriter, meter_for};
-
-/// Mode of the directories that are created for a destination.
-const DIRECTORY_MODE: u32 = 0o755;
+use crate::writer::{DIRECTORY_MODE, LayerWriter, meter_for};
 
 /// Files to copy.
 #[derive(Clone, Copy)]
@@ -106,7 +103,7 @@ pub fn create_directory(
     let owner = user.map(|text| Owner::parse(text, &stage)).transpose()?.map(|(owner, _)| owner);
     let meter = meter_for(budget, target)?;
     let mut writer = LayerWriter::create(lower, target, &meter)?;
-    writer.create_directories(&path, DIRECTORY_MODE, owner)?;
+    writer.create_directories(&path, owner)?;
     writer.finish().map(|()| true)
 }
 
@@ -154,7 +151,7 @@ impl Copier<'_> {
         let content = tree.open(&found.path).and_then(|file| archive::detect(file, self.writer.meter));
         let Some(content) = content.context("unpack", &found.path)? else { return Ok(false) };
         let root = resolve(&self.writer.view, Path::new(destination))?;
-        self.writer.create_directories(&root, DIRECTORY_MODE, self.owner)?;
+        self.writer.create_directories(&root, self.owner)?;
         archive::unpack(content, &found.path, &root, self.owner, &mut self.writer).map(|()| true)
     }
 
@@ -166,7 +163,7 @@ impl Copier<'_> {
             || lookup(&self.writer.view, &path)?.is_some_and(|existing| existing.is_dir());
         let directory = if is_directory { &path } else { parent(&path) };
         // As in Docker 26 and buildah, `--chmod` does not apply to parents: with 644, nobody could enter them.
-        self.writer.create_directories(directory, DIRECTORY_MODE, self.owner)?;
+        self.writer.create_directories(directory, self.owner)?;
         if found.metadata.is_dir() {
             // Only the content of a directory is copied. Of its metadata, the destination gets the time.
             self.writer.copy_up(&path)?;

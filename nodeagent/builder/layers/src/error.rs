@@ -1,5 +1,6 @@
 //! Error of all operations on layers.
 
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -34,26 +35,9 @@ pub enum LayerError {
         /// Cause.
         detail: String,
     },
-    /// The value of an option is invalid.
-    #[error("invalid {option} {value:?}: {detail}")]
-    Option {
-        /// What the value is for.
-        option: &'static str,
-        /// Value as given.
-        value: String,
-        /// Cause.
-        detail: String,
-    },
-    /// A file operation failed.
-    #[error("cannot {verb} \"/{}\": {error}", .path.display())]
-    Io {
-        /// Operation.
-        verb: &'static str,
-        /// Path, relative to the root.
-        path: PathBuf,
-        /// Cause.
-        error: io::Error,
-    },
+    /// The value of an option is invalid, or a file operation has failed.
+    #[error("{0}")]
+    Other(String),
 }
 
 impl LayerError {
@@ -62,8 +46,8 @@ impl LayerError {
         LayerError::Invalid { path, detail: detail.into() }
     }
 
-    pub(crate) fn option(option: &'static str, value: &str, detail: impl ToString) -> LayerError {
-        LayerError::Option { option, value: value.to_owned(), detail: detail.to_string() }
+    pub(crate) fn option(option: &'static str, value: &str, detail: impl Display) -> LayerError {
+        LayerError::Other(format!("invalid {option} {value:?}: {detail}"))
     }
 }
 
@@ -77,7 +61,7 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
         // A reader can only report a limit of the budget inside an I/O error.
         self.map_err(|error| match error.into().downcast::<LayerError>() {
             Ok(error) => error,
-            Err(error) => LayerError::Io { verb, path: path.to_owned(), error },
+            Err(error) => LayerError::Other(format!("cannot {verb} \"/{}\": {error}", path.display())),
         })
     }
 }

@@ -109,7 +109,21 @@ pub fn pack_changes(
 /// Writes all files of a tree as an uncompressed archive. Files may change meanwhile, as for [`pack_changes`].
 pub fn export(tree: &dyn Tree, output: impl Write, budget: &Budget) -> Result<(), LayerError> {
     let meter = Meter::new(budget);
-    write_plain(output, &meter, |archive| append_tree(tree, archive, &meter))
+    write_plain(output, &meter, |archive| {
+        let visit = |path: &Path| {
+            let Some(metadata) = lookup(tree, path)? else { return Ok(false) };
+            let mut content: Box<dyn Read> = Box::new(io::empty());
+            if metadata.kind == Kind::File {
+                content = match tree.open(path) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+                    result => result.context("open", path)?,
+                };
+            }
+            archive.append(path, &metadata, &mut content)?;
+            Ok(metadata.is_dir())
+        };
+        walk(Path::new(""), &meter, |path| tree.read_dir(path), visit)
+    })
 }
 
 /// Writes an uncompressed archive.
@@ -125,26 +139,6 @@ fn write_plain<W: Write>(
     // Dropping would write the buffer. Without that, the caller can report an early error instead of an archive.
     drop(output.into_parts());
     result
-}
-
-fn append_tree(
-    tree: &dyn Tree,
-    archive: &mut TarWriter<impl Write>,
-    meter: &Meter,
-) -> Result<(), LayerError> {
-    let visit = |path: &Path| {
-        let Some(metadata) = lookup(tree, path)? else { return Ok(false) };
-        let mut content: Box<dyn Read> = Box::new(io::empty());
-        if metadata.kind == Kind::File {
-            content = match tree.open(path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-                result => result.context("open", path)?,
-            };
-        }
-        archive.append(path, &metadata, &mut content)?;
-        Ok(metadata.is_dir())
-    };
-    walk(Path::new(""), meter, |path| tree.read_dir(path), visit)
 }
 
 fn append_layer(

@@ -17,6 +17,8 @@ use crate::owner::Owner;
 use crate::stack::LayerStack;
 use crate::tree::{Kind, Metadata, Time, Tree, lookup, parent};
 
+/// Mode of the directories that are created for a destination.
+pub(crate) const DIRECTORY_MODE: u32 = 0o755;
 const SETGID: u32 = 0o2000;
 
 /// Writer of a layer. Its paths are resolved: a symlink in one is an error.
@@ -56,12 +58,7 @@ impl<'a> LayerWriter<'a> {
     }
 
     /// Creates a directory and its parents, where they do not exist.
-    pub fn create_directories(
-        &mut self,
-        path: &Path,
-        mode: u32,
-        owner: Option<Owner>,
-    ) -> Result<(), LayerError> {
+    pub fn create_directories(&mut self, path: &Path, owner: Option<Owner>) -> Result<(), LayerError> {
         let mut missing = Vec::new();
         let mut inherited_group = None;
         for ancestor in path.ancestors() {
@@ -77,7 +74,7 @@ impl<'a> LayerWriter<'a> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = Time { seconds: now.as_secs() as i64, nanos: now.subsec_nanos() };
         let Owner { uid, gid } = owner.unwrap_or(Owner { uid: 0, gid: inherited_group.unwrap_or(0) });
-        let mode = if inherited_group.is_some() { mode | SETGID } else { mode };
+        let mode = if inherited_group.is_some() { DIRECTORY_MODE | SETGID } else { DIRECTORY_MODE };
         let metadata = Metadata { uid, gid, ..Metadata::directory(mode, now) };
         missing.into_iter().rev().try_for_each(|directory| self.write(directory, &metadata, &mut io::empty()))
     }
