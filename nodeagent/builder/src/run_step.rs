@@ -123,7 +123,7 @@ async fn user_namespace_advice(build: &Build, layers: Vec<PathBuf>, is_reported:
 }
 
 fn environment(build: &Build, run: &Run) -> Result<Vec<(String, String)>> {
-    let mut env = run.environment();
+    let mut env = [run.env.as_slice(), run.proxy_env.as_slice()].concat();
     for variable in &run.secret_env {
         let Some(value) = build.secrets.get(&variable.id) else { continue };
         let Some(value) = std::str::from_utf8(value).ok().filter(|value| !value.contains('\0')) else {

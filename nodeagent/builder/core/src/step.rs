@@ -49,7 +49,7 @@ pub enum Source {
 pub struct Run {
     /// Program and arguments, with the shell if the instruction has the shell form. Never empty.
     pub args: Vec<String>,
-    /// Variables of `ENV` and `ARG`. See [`Run::environment`].
+    /// Variables of `ENV` and `ARG`.
     pub env: Vec<(String, String)>,
     /// Proxy variables from the build arguments, which do not affect the cache.
     #[serde(skip)]
@@ -270,14 +270,5 @@ impl Serialize for Source {
             Self::Context | Self::Directory(_) => "context",
             Self::Stage(_) | Self::Image(_) | Self::Scratch => "layers",
         })
-    }
-}
-
-// === impl Run ===
-
-impl Run {
-    /// Returns the environment of the command, without the secrets.
-    pub fn environment(&self) -> Vec<(String, String)> {
-        self.env.iter().chain(&self.proxy_env).cloned().collect()
     }
 }

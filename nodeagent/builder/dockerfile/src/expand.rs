@@ -27,13 +27,6 @@ impl Variables for BTreeMap<String, String> {
     }
 }
 
-/// Pairs of name and value. The last pair with a name counts.
-impl Variables for Vec<(String, String)> {
-    fn get(&self, name: &str) -> Option<&str> {
-        self.iter().rfind(|(key, _)| key == name).map(|(_, value)| value.as_str())
-    }
-}
-
 /// Expands `$name` and `${name}`, with the modifiers `-`, `+` and `?` (each also after a colon), `#`, `##`, `%`, `%%`,
 /// `/` and `//`. A variable that is not set is empty.
 ///
@@ -316,9 +309,8 @@ fn check_length(length: usize) -> Result<(), ExpandError> {
 mod tests {
     use super::*;
 
-    fn variables() -> Vec<(String, String)> {
-        let pairs =
-            [("a", "hidden"), ("a", "1"), ("empty", ""), ("file", "src/é/x.tar.gz"), ("list", " b  c")];
+    fn variables() -> BTreeMap<String, String> {
+        let pairs = [("a", "1"), ("empty", ""), ("file", "src/é/x.tar.gz"), ("list", " b  c")];
         let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
         pairs.into_iter().chain([("big".to_owned(), "x".repeat(MAX_LENGTH / 2))]).collect()
     }

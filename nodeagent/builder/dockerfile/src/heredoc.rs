@@ -7,8 +7,6 @@ use crate::expand::{Quoting, split_unexpanded};
 pub struct Heredoc {
     /// Delimiter without quotes. `COPY` and `ADD` use it as the name of the file.
     pub name: String,
-    /// Number before `<<`, or 0.
-    pub file_descriptor: u32,
     /// Whether variables in the content are expanded, which is the case unless the delimiter has quotes.
     pub expand: bool,
     /// Whether the operator is `<<-`, which removes tabs at the start of each line.
@@ -21,14 +19,13 @@ impl Heredoc {
     /// Returns the heredoc, without content, that a word such as `<<EOF` or `3<<-"EOF"` opens.
     pub fn from_word(word: &str) -> Option<Self> {
         let operator = word.trim_start_matches(|c: char| c.is_ascii_digit());
-        let file_descriptor = word.strip_suffix(operator)?.parse().unwrap_or(0);
         let rest = operator.strip_prefix("<<").filter(|rest| !rest.contains('<'))?;
         let (strip_tabs, delimiter) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
         let only_word = |quoting| <[String; 1]>::try_from(split_unexpanded(delimiter, quoting).ok()?).ok();
         let [name] = only_word(Quoting::Remove)?;
         let [quoted] = only_word(Quoting::KeepQuotes)?;
         let expand = name == quoted;
-        Some(Self { name, file_descriptor, expand, strip_tabs, content: String::new() })
+        Some(Self { name, expand, strip_tabs, content: String::new() })
     }
 
     /// Returns the content, without leading tabs if the operator is `<<-`.
@@ -62,17 +59,16 @@ mod tests {
 
     #[test]
     fn operators() {
-        let check = |word, expected: Option<(&str, u32, bool, bool)>| {
+        let check = |word, expected: Option<(&str, bool, bool)>| {
             let heredoc = Heredoc::from_word(word);
-            let actual =
-                heredoc.as_ref().map(|it| (it.name.as_str(), it.file_descriptor, it.expand, it.strip_tabs));
+            let actual = heredoc.as_ref().map(|it| (it.name.as_str(), it.expand, it.strip_tabs));
             assert_eq!(actual, expected, "{word}");
         };
-        check("<<END", Some(("END", 0, true, false)));
-        check("<< END", Some(("END", 0, true, false)));
-        check("4<<-'the end'", Some(("the end", 4, false, true)));
-        check("<<E\"N\"D", Some(("END", 0, false, false)));
-        check("<<$name", Some(("$name", 0, true, false)));
+        check("<<END", Some(("END", true, false)));
+        check("<< END", Some(("END", true, false)));
+        check("4<<-'the end'", Some(("the end", false, true)));
+        check("<<E\"N\"D", Some(("END", false, false)));
+        check("<<$name", Some(("$name", true, false)));
         for word in ["<<", "<<-", "<<<text", "a<<b", "<END", "<<''", "<<'open"] {
             check(word, None);
         }

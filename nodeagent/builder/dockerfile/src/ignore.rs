@@ -59,11 +59,6 @@ impl IgnoreRules {
         Ok(Self { rules })
     }
 
-    /// Returns whether there are no patterns.
-    pub fn is_empty(&self) -> bool {
-        self.rules.is_empty()
-    }
-
     /// Returns whether a path is excluded. An excluded directory can contain files that are not, and must then be
     /// created for them: see [`can_skip`](Self::can_skip).
     pub fn is_excluded(&self, path: impl AsRef<[u8]>) -> bool {
@@ -159,7 +154,7 @@ mod tests {
     fn file_syntax() {
         let file = "\u{feff}# a\r\n\r\n /b/ \r\n./c//d/../e\n! /b/f\n #g\n.\n/\n../h";
         check(file, &["b", "c/e", "#g"], &["# a", "b/f", "c/d", "h"]);
-        assert!(IgnoreRules::parse("# a\n\n").unwrap().is_empty());
+        assert!(IgnoreRules::parse("# a\n\n").unwrap().rules.is_empty());
         for file in ["!", "!/", "a\n[b", "[z-a]", &"#".repeat(MAX_IGNORE_SIZE + 1)] {
             assert!(IgnoreRules::parse(file).is_err());
         }

@@ -192,7 +192,7 @@ fn variables_have_scopes() {
         let plan = planned(&format!("{dockerfile}\nRUN env"), options);
         let Action::Run(run) = &plan.stages.last().unwrap().steps[0].action else { panic!("not a RUN") };
         let (path, env): (Vec<_>, Vec<_>) =
-            run.environment().into_iter().partition(|(name, _)| name == "PATH");
+            run.env.iter().chain(&run.proxy_env).cloned().partition(|(name, _)| name == "PATH");
         assert!(path[0].1.starts_with("/usr/local/sbin:"));
         let env: Vec<_> = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(env.join(" "), expected, "{dockerfile}");
