@@ -29,27 +29,12 @@ pub enum Error {
         /// Cause.
         detail: String,
     },
-    /// A redirect, a token realm or the location of an upload is not allowed.
-    #[error("{from} refers to {to}, which {reason}; correct the configuration of the registry")]
-    Refused {
-        /// Origin of the server that has sent the URL.
-        from: String,
-        /// Origin of the URL.
-        to: String,
-        /// What is wrong with it.
-        reason: &'static str,
-    },
     /// The token server has responded with an error. The caller decides how much of the body it shows.
     #[error("cannot get a token from {}", origin(.0.url()))]
     TokenDenied(Box<Response>),
-    /// The server does not follow the protocol.
-    #[error("{origin} {problem}")]
-    Protocol {
-        /// The server.
-        origin: String,
-        /// What it does.
-        problem: &'static str,
-    },
+    /// The server does not follow the protocol, or has sent a URL that is not allowed.
+    #[error("{0}")]
+    Protocol(String),
 }
 
 impl Error {
@@ -63,8 +48,8 @@ impl Error {
         }
     }
 
-    pub(crate) fn protocol(url: &Url, problem: &'static str) -> Self {
-        Self::Protocol { origin: origin(url), problem }
+    pub(crate) fn protocol(url: &Url, problem: &str) -> Self {
+        Self::Protocol(format!("{} {problem}", origin(url)))
     }
 }
 

@@ -60,7 +60,9 @@ pub fn resolve(registry: &Url, sender: &Url, target: &str, tls: Tls) -> Result<U
     } else {
         return Ok(url);
     };
-    Err(Error::Refused { from: origin(sender), to: origin(&url), reason })
+    let problem =
+        format!("refers to {}, which {reason}; correct the configuration of the registry", origin(&url));
+    Err(Error::protocol(sender, &problem))
 }
 
 /// Returns the checked target of a response that is a redirect.

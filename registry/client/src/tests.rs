@@ -109,7 +109,7 @@ async fn metadata_service_is_never_requested() {
         serve(by_token_server).await,
     ] {
         let error = get(&registry, None).await.unwrap_err();
-        assert!(matches!(error, Error::Refused { .. }), "{error}");
+        assert!(matches!(&error, Error::Protocol(message) if message.contains("refers to")), "{error}");
     }
 }
 

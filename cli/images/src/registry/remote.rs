@@ -118,7 +118,7 @@ impl Remote {
             Error::Connect { .. } | Error::Tls { .. } | Error::Interrupted { .. } => {
                 bail!(Transient(message))
             }
-            Error::Refused { .. } | Error::Protocol { .. } => bail!(message),
+            Error::Protocol(_) => bail!(message),
         }
     }
 }

@@ -68,32 +68,8 @@ pub struct Placement {
 
 /// Why no node can run a build.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PlacementError {
-    /// The cluster has no node.
-    #[error("the cluster has no node that could run a build; join one with `orlop agent`")]
-    NoNodes,
-    /// `--node` names no node.
-    #[error("node {0:?} does not exist; `orlop get nodes` lists the nodes")]
-    UnknownNode(String),
-    /// `--node` names a node that is down.
-    #[error(
-        "node {0} is not connected or not ready; `orlop why node/{0}` says why; or choose another --node"
-    )]
-    NodeDown(String),
-    /// No node has the architecture. Builds are not emulated.
-    #[error(
-        "cannot build for {wanted}: builds are not emulated, and {nodes} only {available}; choose another --platform, \
-         or use a node with that architecture"
-    )]
-    Architecture {
-        /// The architecture of `--platform`.
-        wanted: String,
-        /// `the nodes have`, or `node NAME has`.
-        nodes: String,
-        /// Their architectures.
-        available: String,
-    },
-}
+#[error("{0}")]
+pub struct PlacementError(String);
 
 // === impl Placement ===
 
@@ -151,9 +127,10 @@ pub fn place(
     let named: Vec<_> =
         nodes.iter().filter(|node| constraints.node.is_none_or(|name| node.name == name)).collect();
     if named.is_empty() {
-        return Err(constraints
-            .node
-            .map_or(PlacementError::NoNodes, |name| PlacementError::UnknownNode(name.into())));
+        return Err(PlacementError(match constraints.node {
+            Some(name) => format!("node {name:?} does not exist; `orlop get nodes` lists the nodes"),
+            None => "the cluster has no node that could run a build; join one with `orlop agent`".to_owned(),
+        }));
     }
     // The image is for the nodes that run applications.
     let for_applications = narrowed(named.clone(), |node| !node.taints.iter().any(|key| key == BUILD_HOST));
@@ -161,14 +138,17 @@ pub fn place(
         constraints.architecture.unwrap_or_else(|| most_common_architecture(&for_applications));
     let candidates: Vec<_> = named.iter().copied().filter(|node| node.architecture == architecture).collect();
     if candidates.is_empty() {
-        return Err(PlacementError::Architecture {
-            wanted: architecture.to_owned(),
-            nodes: constraints.node.map_or("the nodes have".to_owned(), |name| format!("node {name} has")),
-            available: Vec::from_iter(count_architectures(&named).into_keys()).join(", "),
-        });
+        let subject = constraints.node.map_or("the nodes have".to_owned(), |name| format!("node {name} has"));
+        let available = Vec::from_iter(count_architectures(&named).into_keys()).join(", ");
+        return Err(PlacementError(format!(
+            "cannot build for {architecture}: builds are not emulated, and {subject} only {available}; choose another \
+             --platform, or use a node with that architecture"
+        )));
     }
     if let Some(name) = constraints.node.filter(|_| candidates.iter().all(|node| node.is_down)) {
-        return Err(PlacementError::NodeDown(name.into()));
+        return Err(PlacementError(format!(
+            "node {name} is not connected or not ready; `orlop why node/{name}` says why; or choose another --node"
+        )));
     }
     let tolerated = match (constraints.node, candidates.first()) {
         (Some(_), Some(node)) => {
