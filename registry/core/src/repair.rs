@@ -76,31 +76,30 @@ impl Survey {
 
     /// Returns whether a blob of the repository has too few copies.
     pub fn is_short(&self, image: &Image) -> bool {
-        image
-            .status
-            .blobs
-            .iter()
-            .any(|(digest, blob)| self.count(&image.metadata.namespace, digest, blob) < COPIES)
+        self.counts(image).any(|count| count < COPIES)
     }
 
     /// Returns whether a blob of the repository has no copy on a holder.
     pub fn has_lost(&self, image: &Image) -> bool {
-        image
-            .status
-            .blobs
-            .iter()
-            .any(|(digest, blob)| self.count(&image.metadata.namespace, digest, blob) == 0)
+        self.counts(image).any(|count| count == 0)
     }
 
     pub(crate) fn has(&self, node: &str, namespace: &str, digest: &Digest) -> bool {
         self.copies.get(node).and_then(|it| it.get(namespace)).is_some_and(|blobs| blobs.contains_key(digest))
     }
 
+    /// Returns the number of copies of each blob of the repository.
+    fn counts(&self, image: &Image) -> impl Iterator<Item = usize> {
+        image.status.blobs.iter().map(|(digest, blob)| self.count(&image.metadata.namespace, digest, blob))
+    }
+
     fn count(&self, namespace: &str, digest: &Digest, blob: &BlobEntry) -> usize {
-        blob.holders
-            .iter()
-            .filter(|node| self.silent.contains(*node) || self.has(node, namespace, digest))
-            .count()
+        blob.holders.iter().filter(|node| self.is_counted(node, namespace, digest)).count()
+    }
+
+    /// Returns whether a holder has its copy, or may still have it.
+    fn is_counted(&self, node: &str, namespace: &str, digest: &Digest) -> bool {
+        self.silent.contains(node) || self.has(node, namespace, digest)
     }
 }
 
@@ -166,7 +165,7 @@ fn record(status: &mut ImageStatus, observed: &Image, survey: &Survey) -> BTreeM
             counts.insert(digest.clone(), blob.holders.iter().filter(is_reachable).count());
             continue;
         }
-        let counted = |node: &&String| survey.silent.contains(*node) || survey.has(node, namespace, digest);
+        let counted = |node: &&String| survey.is_counted(node, namespace, digest);
         let mut holders: BTreeSet<String> = blob.holders.iter().filter(counted).cloned().collect();
         counts.insert(digest.clone(), holders.len());
         // A lost holder stays until it is replaced: it may return, and messages name it.

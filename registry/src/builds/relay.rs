@@ -14,26 +14,19 @@ use crate::cluster::Stream;
 /// How long a node may send nothing. It sends at least a keep-alive every ten seconds.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The client's ends of a relay.
-pub(super) struct Relay<'a> {
-    pub(super) requests: mpsc::Receiver<Request>,
-    pub(super) events: &'a mpsc::Sender<Event>,
-    pub(super) output: &'a mut RecentOutput,
-}
-
-impl Relay<'_> {
-    /// Runs the build on a node. Returns the digest of the manifest that the node claims to have.
-    pub(super) async fn run(
-        self,
-        node: &str,
-        stream: Box<dyn Stream>,
-        start: Box<Start>,
-    ) -> Result<Digest, Abort> {
-        let (reader, writer) = tokio::io::split(stream);
-        tokio::select! {
-            result = read_events(node, reader, self.events, self.output) => result,
-            abort = write_requests(writer, start, self.requests) => Err(abort),
-        }
+/// Runs the build on a node. Returns the digest of the manifest that the node claims to have.
+pub(super) async fn run(
+    node: &str,
+    stream: Box<dyn Stream>,
+    start: Box<Start>,
+    requests: mpsc::Receiver<Request>,
+    events: &mpsc::Sender<Event>,
+    output: &mut RecentOutput,
+) -> Result<Digest, Abort> {
+    let (reader, writer) = tokio::io::split(stream);
+    tokio::select! {
+        result = read_events(node, reader, events, output) => result,
+        abort = write_requests(writer, start, requests) => Err(abort),
     }
 }
 

@@ -20,9 +20,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::client::{self, Abort};
-use super::pod_watch;
 use super::record::{BuildRecord, builds_path};
-use super::relay::Relay;
+use super::{pod_watch, relay};
 use crate::cluster::{Actor, Caller, Session};
 use crate::error::Error;
 use crate::registry::Registry;
@@ -294,7 +293,7 @@ impl ActiveBuild<'_> {
             let stream = registry.cluster.connect(&node, session).await;
             let stream = stream
                 .map_err(|error| Abort::failed(format!("cannot start the build on node {node}: {error}")))?;
-            let digest = Relay { requests, events: self.events, output }.run(&node, stream, start).await?;
+            let digest = relay::run(&node, stream, start, requests, self.events, output).await?;
             Ok::<_, Abort>((node, digest))
         };
         let (node, digest) = tokio::select! {
