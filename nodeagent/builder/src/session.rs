@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use build_protocol::{Event, Failure, FrameReader, KEEP_ALIVE_INTERVAL, Request, Start, write_frame};
+use build_protocol::{Event, Failure, FrameReader, Request, Start, write_events};
 use builder_core::{BuildOptions, MAX_IMAGES, Plan, Planned, Source};
 use cri::build::BuildPod;
 use futures::TryStreamExt;
@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use image::{BlobStore, ImageStore};
 use oci::{Descriptor, Platform};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -38,8 +38,6 @@ const MAX_BUILDS_OF_NAMESPACE: usize = 4;
 const PARALLEL_STEPS: usize = 6;
 const QUEUED_EVENTS: usize = 64;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// A client that reads nothing for this long is gone.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Builder of a node.
 pub struct Builder {
@@ -202,22 +200,6 @@ async fn read_requests(reader: &mut FrameReader<impl AsyncRead + Unpin>, transfe
             Some(Request::KeepAlive | Request::Compressed(_)) => {}
             Some(Request::Start(_)) => return Err(BuildError::new("the client has started the build twice")),
             None => return Err(BuildError::new("the client has cancelled the build")),
-        }
-    }
-}
-
-/// Writes events until the last one, or until the client is gone.
-async fn write_events(mut writer: impl AsyncWrite + Unpin, mut events: mpsc::Receiver<Event>) {
-    while let Some(event) =
-        timeout(KEEP_ALIVE_INTERVAL, events.recv()).await.unwrap_or(Some(Event::KeepAlive))
-    {
-        if !matches!(timeout(WRITE_TIMEOUT, write_frame(&mut writer, &event)).await, Ok(Ok(()))) {
-            return;
-        }
-        if matches!(event, Event::Built(_) | Event::Failed(_)) {
-            // The event is flushed, so a failure loses nothing.
-            let _ = timeout(WRITE_TIMEOUT, writer.shutdown()).await;
-            return;
         }
     }
 }

@@ -2,17 +2,13 @@
 
 use std::time::Duration;
 
-use build_protocol::{
-    Event, Failure, FrameError, FrameReader, KEEP_ALIVE_INTERVAL, Request, Start, write_frame,
-};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use build_protocol::{Failure, FrameError, FrameReader, Request, Start};
+use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// How long a client has to send its first frame.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a client may leave a frame unread.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the server waits for the client to close the connection after the last event.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -73,19 +69,6 @@ pub(super) async fn read_requests(
             Err(error) => return Abort::of_client(&error),
         }
     }
-}
-
-/// Writes events until there are no more, or the client is gone.
-pub(super) async fn write_events(mut writer: impl AsyncWrite + Unpin, mut events: mpsc::Receiver<Event>) {
-    while let Some(event) =
-        timeout(KEEP_ALIVE_INTERVAL, events.recv()).await.unwrap_or(Some(Event::KeepAlive))
-    {
-        if !matches!(timeout(WRITE_TIMEOUT, write_frame(&mut writer, &event)).await, Ok(Ok(()))) {
-            return;
-        }
-    }
-    // The connection is dropped next in any case.
-    let _ = timeout(LINGER_TIMEOUT, writer.shutdown()).await;
 }
 
 /// Discards what the client still sends. Closing a socket with unread data resets it, which can lose the last event.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use build_protocol::{Event, Failure, FrameReader, Start};
+use build_protocol::{Event, Failure, FrameReader, Start, write_events};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use oci::{Digest, ImageName};
@@ -111,7 +111,7 @@ impl BuildSession {
             tell(&events, last).await;
             drop(events);
         };
-        tokio::join!(build, client::write_events(writer, outgoing));
+        tokio::join!(build, write_events(writer, outgoing));
         client::linger(reader).await;
     }
 

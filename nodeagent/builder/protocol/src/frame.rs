@@ -1,18 +1,25 @@
 //! Encoding of frames: the length as four big-endian bytes, one byte for the encoding, and JSON or a chunk of data.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use oci::Digest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
-use crate::MAX_CHUNK_BYTES;
 use crate::messages::{Chunk, Event, Request};
+use crate::{KEEP_ALIVE_INTERVAL, MAX_CHUNK_BYTES};
 
 /// Maximum size of a frame.
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
+
+/// A client that reads nothing for this long is gone.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 const HEADER_BYTES: usize = 4;
 const HEX_DIGEST_BYTES: usize = 64;
@@ -142,6 +149,22 @@ pub async fn write_frame(io: &mut (impl AsyncWrite + Unpin), frame: &impl Frame)
     buffer[..HEADER_BYTES].copy_from_slice(&(length as u32).to_be_bytes());
     io.write_all(&buffer).await?;
     Ok(io.flush().await?)
+}
+
+/// Writes events, with keep-alives between them, until the last one, or until the client is gone.
+pub async fn write_events(mut writer: impl AsyncWrite + Unpin, mut events: mpsc::Receiver<Event>) {
+    while let Some(event) =
+        timeout(KEEP_ALIVE_INTERVAL, events.recv()).await.unwrap_or(Some(Event::KeepAlive))
+    {
+        if !matches!(timeout(WRITE_TIMEOUT, write_frame(&mut writer, &event)).await, Ok(Ok(()))) {
+            return;
+        }
+        if matches!(event, Event::Built(_) | Event::Done { .. } | Event::Failed(_)) {
+            break;
+        }
+    }
+    // The events are flushed, so a failure loses nothing.
+    let _ = timeout(SHUTDOWN_TIMEOUT, writer.shutdown()).await;
 }
 
 /// Reader of frames. It never reads beyond a frame, so the rest of the stream can be relayed as bytes.

@@ -10,7 +10,7 @@ mod messages;
 
 use std::time::Duration;
 
-pub use frame::{Frame, FrameError, FrameReader, MAX_FRAME_BYTES, write_frame};
+pub use frame::{Frame, FrameError, FrameReader, MAX_FRAME_BYTES, write_events, write_frame};
 pub use listing::{
     Entry, EntryKind, Listing, ListingError, MAX_CONTEXT_BYTES, MAX_CONTEXT_DEPTH, MAX_CONTEXT_ENTRIES,
     MAX_LISTING_BYTES, MAX_LISTING_LEVELS, encode_directory,
