@@ -39,7 +39,14 @@ async fn run_stage(build: &Build, index: usize, results: Option<&UnboundedSender
     for step in &stage.steps {
         wait_for_stages(build, step, &snapshot).await?;
         let report = build.events.step(&step.name);
-        let result = run_step(build, step, &snapshot, results.is_some(), &report).await;
+        // The semaphore is never closed.
+        let slot = build.slots.acquire().await;
+        let result = tokio::select! {
+            result = cached_or_executed(build, step, &snapshot, results.is_some(), &report) => result,
+            error = eviction::disk_full(&build.lease.cache) => Err(error),
+        };
+        drop(slot);
+
         let result = report.end(result).await.map_err(|mut error| {
             // An image that cannot be pulled has the line of its own instruction.
             if error.0.line.is_none() {
@@ -72,21 +79,6 @@ async fn wait_for_stages(build: &Build, step: &Step, parent: &Snapshot) -> Resul
         }
     }
     Ok(())
-}
-
-async fn run_step(
-    build: &Build,
-    step: &Step,
-    parent: &Snapshot,
-    is_in_image: bool,
-    report: &StepReport,
-) -> Result<StepResult> {
-    // The semaphore is never closed.
-    let _slot = build.slots.acquire().await;
-    tokio::select! {
-        result = cached_or_executed(build, step, parent, is_in_image, report) => result,
-        error = eviction::disk_full(&build.lease.cache) => Err(error),
-    }
 }
 
 async fn cached_or_executed(
