@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use build_protocol::Event;
-use builder_core::{Action, Base, Source, Stage, Step};
+use builder_core::{Action, Source, Stage, Step};
 use futures::TryStreamExt;
 use futures::channel::mpsc::UnboundedSender;
 use futures::stream::FuturesUnordered;
@@ -20,7 +20,7 @@ use crate::{copy_step, eviction, integrity, run_step};
 
 /// Returns the indices of the target and the stages that it is based on, the target first.
 pub fn target_chain(stages: &[Stage]) -> Vec<usize> {
-    let base = |index: &usize| if let Base::Stage(base) = stages[*index].base { Some(base) } else { None };
+    let base = |index: &usize| if let Source::Stage(base) = stages[*index].base { Some(base) } else { None };
     std::iter::successors(stages.len().checked_sub(1), base).collect()
 }
 
@@ -35,16 +35,18 @@ pub async fn run_stages(build: &Build, image_steps: UnboundedSender<StepResult>)
 
 async fn run_stage(build: &Build, index: usize, results: Option<&UnboundedSender<StepResult>>) -> Result<()> {
     let stage = &build.plan.stages[index];
-    let base = match &stage.base {
-        Base::Scratch => Source::Scratch,
-        Base::Image(name) => Source::Image(name.clone()),
-        Base::Stage(index) => Source::Stage(*index),
-    };
-    let mut snapshot = build.snapshot(&base).await?;
+    let mut snapshot = build.snapshot(&stage.base).await?;
     for step in &stage.steps {
         wait_for_stages(build, step, &snapshot).await?;
         let report = build.events.step(&step.name);
-        let result = run_step(build, step, &snapshot, results.is_some(), &report).await;
+        // The semaphore is never closed.
+        let slot = build.slots.acquire().await;
+        let result = tokio::select! {
+            result = cached_or_executed(build, step, &snapshot, results.is_some(), &report) => result,
+            error = eviction::disk_full(&build.lease.cache) => Err(error),
+        };
+        drop(slot);
+
         let result = report.end(result).await.map_err(|mut error| {
             // An image that cannot be pulled has the line of its own instruction.
             if error.0.line.is_none() {
@@ -77,21 +79,6 @@ async fn wait_for_stages(build: &Build, step: &Step, parent: &Snapshot) -> Resul
         }
     }
     Ok(())
-}
-
-async fn run_step(
-    build: &Build,
-    step: &Step,
-    parent: &Snapshot,
-    is_in_image: bool,
-    report: &StepReport,
-) -> Result<StepResult> {
-    // The semaphore is never closed.
-    let _slot = build.slots.acquire().await;
-    tokio::select! {
-        result = cached_or_executed(build, step, parent, is_in_image, report) => result,
-        error = eviction::disk_full(&build.lease.cache) => Err(error),
-    }
 }
 
 async fn cached_or_executed(
@@ -157,14 +144,9 @@ async fn exposed_secrets(build: &Build, step: &Step) -> Result<Secrets> {
 
 /// Waits for a stage or a build that runs the same step, whose result is then in the cache.
 async fn claim(build: &Build, step: &Step, key: &Digest) -> Claim {
-    let claims = &build.lease.cache.claims;
     let wants = [build.lease.want(&format!("step/{key}"), 1)];
-    if let Some(claim) = claims.try_claim(&wants) {
-        return claim;
-    }
     let status = format!("line {}: waiting for the same step of another stage or build", step.line);
-    build.events.send(Event::Status(status)).await;
-    claims.claim(&wants).await
+    build.lease.cache.claims.claim_or_announce(&wants, build.events.send(Event::Status(status))).await
 }
 
 /// Returns the first intact result that the cache has under one of the keys.

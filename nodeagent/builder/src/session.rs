@@ -6,15 +6,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use build_protocol::{Event, Failure, FrameReader, KEEP_ALIVE_INTERVAL, Request, Start, write_frame};
-use builder_core::{Base, BuildOptions, MAX_IMAGES, Plan, Planned};
+use build_protocol::{Event, Failure, FrameReader, Request, Start, write_events};
+use builder_core::{BuildOptions, MAX_IMAGES, Plan, Planned, Source};
 use cri::build::BuildPod;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use image::{BlobStore, ImageStore};
 use oci::{Descriptor, Platform};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +28,7 @@ use crate::claims::{Claim, Want};
 use crate::error::{BuildError, Cannot, Result};
 use crate::events::Events;
 use crate::secrets::{MIN_SEARCHED_BYTES, Secrets};
-use crate::transfer::{Chunk, Transfer};
+use crate::transfer::Transfer;
 use crate::{eviction, export};
 
 /// Maximum numbers of running builds. The agent holds their contexts in its own memory.
@@ -38,18 +38,6 @@ const MAX_BUILDS_OF_NAMESPACE: usize = 4;
 const PARALLEL_STEPS: usize = 6;
 const QUEUED_EVENTS: usize = 64;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// A client that reads nothing for this long is gone.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// Configuration of a [`Builder`].
-pub struct BuilderConfig {
-    /// Directory of the cache. It is created by the first build, and belongs to this builder alone.
-    pub dir: PathBuf,
-    /// Source of base images.
-    pub images: Arc<ImageStore>,
-    /// Destination of the images that are built.
-    pub blobs: Arc<BlobStore>,
-}
 
 /// Builder of a node.
 pub struct Builder {
@@ -75,11 +63,17 @@ struct Session<'a> {
 impl Builder {
     /// Removes what the builds of an earlier process have left unfinished, and starts the maintenance of the cache.
     ///
+    /// The first build creates the cache in `dir`, which belongs to this builder alone. Base images come from `images`,
+    /// and built images go to `blobs`.
+    ///
     /// # Errors
     /// If the cache exists, and cannot be read or cleaned.
-    pub fn open(config: BuilderConfig) -> BoxFuture<'static, io::Result<Arc<Builder>>> {
+    pub fn open(
+        dir: PathBuf,
+        images: Arc<ImageStore>,
+        blobs: Arc<BlobStore>,
+    ) -> BoxFuture<'static, io::Result<Arc<Builder>>> {
         Box::pin(async move {
-            let BuilderConfig { dir, images, blobs } = config;
             let cache = Arc::new(Cache::new(std::path::absolute(dir)?));
 
             let recovered = Arc::clone(&cache);
@@ -201,29 +195,11 @@ async fn read_requests(reader: &mut FrameReader<impl AsyncRead + Unpin>, transfe
     loop {
         let request = reader.read().await.and_then(|request| request.map(Request::decompressed).transpose());
         match request.cannot("read from the client")? {
-            Some(Request::Data { digest, bytes, last }) => {
-                transfer.deliver(Chunk { digest, bytes, last }).await?
-            }
+            Some(Request::Data(chunk)) => transfer.deliver(chunk).await?,
             // No frame is compressed any more.
-            Some(Request::KeepAlive | Request::Compressed { .. }) => {}
+            Some(Request::KeepAlive | Request::Compressed(_)) => {}
             Some(Request::Start(_)) => return Err(BuildError::new("the client has started the build twice")),
             None => return Err(BuildError::new("the client has cancelled the build")),
-        }
-    }
-}
-
-/// Writes events until the last one, or until the client is gone.
-async fn write_events(mut writer: impl AsyncWrite + Unpin, mut events: mpsc::Receiver<Event>) {
-    while let Some(event) =
-        timeout(KEEP_ALIVE_INTERVAL, events.recv()).await.unwrap_or(Some(Event::KeepAlive))
-    {
-        if !matches!(timeout(WRITE_TIMEOUT, write_frame(&mut writer, &event)).await, Ok(Ok(()))) {
-            return;
-        }
-        if matches!(event, Event::Built(_) | Event::Failed(_)) {
-            // The event is flushed, so a failure loses nothing.
-            let _ = timeout(WRITE_TIMEOUT, writer.shutdown()).await;
-            return;
         }
     }
 }
@@ -280,14 +256,9 @@ impl Session<'_> {
     }
 
     async fn wait_for_turn(&self) -> Claim {
-        let claims = &self.lease.cache.claims;
         let wants = [Want::one_of("build", MAX_BUILDS), self.lease.want("build", MAX_BUILDS_OF_NAMESPACE)];
-        if let Some(claim) = claims.try_claim(&wants) {
-            return claim;
-        }
-
-        self.events.send(Event::Status("waiting for other builds on the node to end".to_owned())).await;
-        claims.claim(&wants).await
+        let status = Event::Status("waiting for other builds on the node to end".to_owned());
+        self.lease.cache.claims.claim_or_announce(&wants, self.events.send(status)).await
     }
 
     /// Plans the build, and resolves the images that it needs.
@@ -328,7 +299,7 @@ impl Session<'_> {
         };
 
         for stage in &plan.stages {
-            if let Base::Image(name) = &stage.base
+            if let Source::Image(name) = &stage.base
                 && let Some(image) = images.get_mut(name)
             {
                 image.step_name.clone_from(&stage.base_name);

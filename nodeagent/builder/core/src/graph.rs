@@ -2,9 +2,8 @@
 
 use oci::{ConfigFile, Platform};
 
-use crate::error::{PlanError, Warning};
-use crate::image_config::{self, Executed, StepLayer};
-use crate::step::Step;
+use crate::error::Warning;
+use crate::step::{Source, Step};
 
 /// Result of [`crate::plan`].
 #[derive(Clone, Debug, PartialEq)]
@@ -46,31 +45,17 @@ pub struct Stage {
     pub name: String,
     /// Line of `FROM`.
     pub line: usize,
-    /// File system that the stage begins with.
-    pub base: Base,
+    /// File system that the stage begins with: an image, an earlier stage or [`Source::Scratch`].
+    pub base: Source,
     /// Name of the `FROM` in the progress output: `[build 1/5] FROM debian:bookworm`. Empty unless it is an image.
     pub base_name: String,
     /// Steps, in order.
     pub steps: Vec<Step>,
 }
 
-/// File system that a [`Stage`] begins with.
+/// Instruction that gets an entry in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Base {
-    /// Empty file system.
-    Scratch,
-    /// Image: a key of the configurations that [`crate::plan`] was given.
-    Image(String),
-    /// Result of a stage: a lower index into [`Plan::stages`].
-    Stage(usize),
-}
-
-// === impl Plan ===
-
-impl Plan {
-    /// Returns the configuration of the image as JSON. `layers` has the result of each step of the target and of the
-    /// stages that it is based on, in the order in which they ran. The same arguments give the same bytes.
-    pub fn image_config(&self, layers: &[StepLayer]) -> Result<Vec<u8>, PlanError> {
-        image_config::finish(self.image.clone(), &self.instructions, layers, self.source_date_epoch)
-    }
+pub(crate) struct Executed {
+    pub created_by: String,
+    pub is_step: bool,
 }

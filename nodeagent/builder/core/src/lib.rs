@@ -27,11 +27,11 @@ mod tests;
 pub use chmod::Chmod;
 pub use context_paths::{ContextPath, INCOMPLETE_CONTEXT};
 pub use error::{PlanError, Warning};
-pub use graph::{Base, NeededImage, Plan, Planned, Stage};
+pub use graph::{NeededImage, Plan, Planned, Stage};
 pub use image_config::{StepLayer, base_diff_ids};
 pub use options::{BuildOptions, DIRECTORY_PREFIX, directory_entry};
-pub use planner::MAX_IMAGES;
-pub use planner::{check, plan};
+pub use paths::resolve as resolve_path;
+pub use planner::{MAX_IMAGES, check, plan};
 pub use step::{
     Action, CacheMount, CopyFiles, CopySource, Mkdir, Mount, MountKind, Run, SecretVariable, Sharing, Source,
     Step,

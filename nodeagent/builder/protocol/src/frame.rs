@@ -1,18 +1,25 @@
 //! Encoding of frames: the length as four big-endian bytes, one byte for the encoding, and JSON or a chunk of data.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use oci::Digest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
-use crate::MAX_CHUNK_BYTES;
-use crate::messages::{Event, Request};
+use crate::messages::{Chunk, Event, Request};
+use crate::{KEEP_ALIVE_INTERVAL, MAX_CHUNK_BYTES};
 
 /// Maximum size of a frame.
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
+
+/// A client that reads nothing for this long is gone.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 const HEADER_BYTES: usize = 4;
 const HEX_DIGEST_BYTES: usize = 64;
@@ -66,16 +73,14 @@ impl Frame for Event {
 
 impl Frame for Request {
     fn encode(&self, buffer: &mut Vec<u8>) -> Result<(), FrameError> {
-        let (encoding, digest, bytes) = match self {
-            Request::Data { digest, bytes, last } => (if *last { LAST_DATA } else { DATA }, digest, bytes),
-            Request::Compressed { digest, bytes, last } => {
-                (if *last { LAST_COMPRESSED } else { COMPRESSED }, digest, bytes)
-            }
+        let (encoding, chunk) = match self {
+            Request::Data(chunk) => (if chunk.last { LAST_DATA } else { DATA }, chunk),
+            Request::Compressed(chunk) => (if chunk.last { LAST_COMPRESSED } else { COMPRESSED }, chunk),
             Request::Start(_) | Request::KeepAlive => return encode_json(self, buffer),
         };
         buffer.push(encoding);
-        buffer.extend_from_slice(digest.hex().as_bytes());
-        buffer.extend_from_slice(bytes);
+        buffer.extend_from_slice(chunk.digest.hex().as_bytes());
+        buffer.extend_from_slice(&chunk.bytes);
         Ok(())
     }
 
@@ -91,7 +96,7 @@ impl Frame for Request {
         } else if bytes.len() > MAX_CHUNK_BYTES {
             Err(FrameError::Invalid)
         } else {
-            Ok(Request::Compressed { digest, bytes, last })
+            Ok(Request::Compressed(Chunk { digest, bytes, last }))
         }
     }
 }
@@ -101,15 +106,15 @@ impl Request {
     pub fn data(digest: Digest, bytes: Bytes, last: bool) -> Self {
         match zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL) {
             Ok(small) if small.len() < bytes.len() - bytes.len() / 16 => {
-                Request::Compressed { digest, bytes: small.into(), last }
+                Request::Compressed(Chunk { digest, bytes: small.into(), last })
             }
-            _ => Request::Data { digest, bytes, last },
+            _ => Request::Data(Chunk { digest, bytes, last }),
         }
     }
 
     /// Turns [`Request::Compressed`] into [`Request::Data`], and returns other frames as they are.
     pub fn decompressed(self) -> Result<Self, FrameError> {
-        let Request::Compressed { digest, bytes, last } = self else { return Ok(self) };
+        let Request::Compressed(Chunk { digest, bytes, last }) = self else { return Ok(self) };
         // This allocates no window, whatever the header of the data asks for.
         let bytes = zstd::bulk::decompress(&bytes, MAX_CHUNK_BYTES).map_err(|_| FrameError::Invalid)?;
         Request::checked_data(digest, bytes.into(), last)
@@ -118,8 +123,8 @@ impl Request {
     /// Returns the size on the connection of a frame with data, and 0 for other frames.
     pub fn transferred_bytes(&self) -> usize {
         match self {
-            Request::Data { bytes, .. } | Request::Compressed { bytes, .. } => {
-                HEADER_BYTES + 1 + HEX_DIGEST_BYTES + bytes.len()
+            Request::Data(chunk) | Request::Compressed(chunk) => {
+                HEADER_BYTES + 1 + HEX_DIGEST_BYTES + chunk.bytes.len()
             }
             Request::Start(_) | Request::KeepAlive => 0,
         }
@@ -129,7 +134,7 @@ impl Request {
         if bytes.len() > MAX_CHUNK_BYTES || (bytes.is_empty() && !last) {
             return Err(FrameError::Invalid);
         }
-        Ok(Request::Data { digest, bytes, last })
+        Ok(Request::Data(Chunk { digest, bytes, last }))
     }
 }
 
@@ -144,6 +149,22 @@ pub async fn write_frame(io: &mut (impl AsyncWrite + Unpin), frame: &impl Frame)
     buffer[..HEADER_BYTES].copy_from_slice(&(length as u32).to_be_bytes());
     io.write_all(&buffer).await?;
     Ok(io.flush().await?)
+}
+
+/// Writes events, with keep-alives between them, until the last one, or until the client is gone.
+pub async fn write_events(mut writer: impl AsyncWrite + Unpin, mut events: mpsc::Receiver<Event>) {
+    while let Some(event) =
+        timeout(KEEP_ALIVE_INTERVAL, events.recv()).await.unwrap_or(Some(Event::KeepAlive))
+    {
+        if !matches!(timeout(WRITE_TIMEOUT, write_frame(&mut writer, &event)).await, Ok(Ok(()))) {
+            return;
+        }
+        if matches!(event, Event::Built(_) | Event::Done { .. } | Event::Failed(_)) {
+            break;
+        }
+    }
+    // The events are flushed, so a failure loses nothing.
+    let _ = timeout(SHUTDOWN_TIMEOUT, writer.shutdown()).await;
 }
 
 /// Reader of frames. It never reads beyond a frame, so the rest of the stream can be relayed as bytes.
@@ -194,7 +215,8 @@ mod tests {
 
     #[tokio::test]
     async fn frames_survive_a_stream_that_delivers_single_bytes() {
-        let data = |bytes, last| Request::Data { digest: Digest::of(b"a"), bytes: Bytes::from(bytes), last };
+        let data =
+            |bytes, last| Request::Data(Chunk { digest: Digest::of(b"a"), bytes: Bytes::from(bytes), last });
         let frames = vec![data("abc", false), Request::KeepAlive, data("", true)];
         let (mut near, far) = tokio::io::duplex(1);
         let sent = frames.clone();
@@ -231,7 +253,7 @@ mod tests {
             write_frame(&mut sent, &frame).await.unwrap();
             assert!(sent.len() == frame.transferred_bytes() && sent.len() <= limit, "{}", sent.len());
             let received: Request = FrameReader::new(&sent[..]).read().await.unwrap().unwrap();
-            assert_eq!(received.decompressed().unwrap(), Request::Data { digest, bytes, last: true });
+            assert_eq!(received.decompressed().unwrap(), Request::Data(Chunk { digest, bytes, last: true }));
         }
     }
 
@@ -241,7 +263,8 @@ mod tests {
         for bytes in
             [compress(MAX_CHUNK_BYTES + 1), compress(MAX_CHUNK_BYTES).repeat(2), compress(0), vec![1; 9]]
         {
-            let frame = Request::Compressed { digest: Digest::of(b"a"), bytes: bytes.into(), last: false };
+            let frame =
+                Request::Compressed(Chunk { digest: Digest::of(b"a"), bytes: bytes.into(), last: false });
             assert!(matches!(frame.decompressed(), Err(FrameError::Invalid)));
         }
     }

@@ -9,7 +9,7 @@ fn dependencies(stage: &Stage) -> Vec<usize> {
     let mut stages: Vec<usize> = read
         .filter_map(|source| if let Source::Stage(index) = source { Some(*index) } else { None })
         .collect();
-    if let Base::Stage(index) = stage.base {
+    if let Source::Stage(index) = stage.base {
         stages.push(index);
     }
     stages.sort_unstable();
@@ -192,7 +192,7 @@ fn variables_have_scopes() {
         let plan = planned(&format!("{dockerfile}\nRUN env"), options);
         let Action::Run(run) = &plan.stages.last().unwrap().steps[0].action else { panic!("not a RUN") };
         let (path, env): (Vec<_>, Vec<_>) =
-            run.environment().into_iter().partition(|(name, _)| name == "PATH");
+            run.env.iter().chain(&run.proxy_env).cloned().partition(|(name, _)| name == "PATH");
         assert!(path[0].1.starts_with("/usr/local/sbin:"));
         let env: Vec<_> = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!(env.join(" "), expected, "{dockerfile}");
