@@ -53,6 +53,12 @@ pub struct Checkers {
     pub volumes: volumes::Volumes,
 }
 
+/// Returns an object of the store. A checker that took an invalid one for an empty one would check nothing.
+#[expect(clippy::expect_used, reason = "the panic fails the run")]
+fn decode(value: &[u8]) -> serde_json::Value {
+    serde_json::from_slice(value).expect("a stored object is JSON")
+}
+
 // === impl Checkers ===
 
 impl Checkers {

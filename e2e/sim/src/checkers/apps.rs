@@ -46,7 +46,7 @@ impl OneShots {
     /// Records a store event of the Deployment of the database.
     pub fn database(&self, event: &KvEvent) {
         let KvChange::Put { value, .. } = &event.change else { return };
-        let mut deployment: Value = serde_json::from_slice(value).unwrap_or_default();
+        let mut deployment = super::decode(value);
         let template = deployment["spec"]["template"].take();
         if self.database.replace(template.clone()) != template {
             self.is_database_new.set(true);
@@ -58,7 +58,7 @@ impl OneShots {
         let key = String::from_utf8_lossy(&event.key).into_owned();
         let mut running = self.running.borrow_mut();
         let KvChange::Put { value, previous } = &event.change else { return drop(running.remove(&key)) };
-        let job: Value = serde_json::from_slice(value).unwrap_or_default();
+        let job = super::decode(value);
         if job["metadata"]["labels"][APP_LABEL].is_null() {
             return;
         }

@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde_json::Value;
 use store_core::{KvChange, KvEvent};
 
 use crate::event_loop::Sim;
@@ -28,7 +27,7 @@ impl Capacity {
     /// Records the CPU of a node from a store event.
     pub fn node(&self, event: &KvEvent) {
         if let KvChange::Put { value, .. } = &event.change {
-            let node: Value = serde_json::from_slice(value).unwrap_or_default();
+            let node = super::decode(value);
             let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             let cpu = node["status"]["allocatable"]["cpu"].as_str().map_or(i64::MAX, milli);
             self.nodes.borrow_mut().insert(name, cpu);
@@ -42,7 +41,7 @@ impl Capacity {
             placed.remove(&event.key);
             return;
         };
-        let pod: Value = serde_json::from_slice(value).unwrap_or_default();
+        let pod = super::decode(value);
         let ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
         let Some(node) = pod["spec"]["nodeName"].as_str().filter(|_| !ended) else {
             placed.remove(&event.key);

@@ -16,9 +16,7 @@ pub(crate) fn objects<'a>(
     state
         .range(Bytes::from_static(prefix.as_bytes())..)
         .take_while(move |(key, _)| key.starts_with(prefix.as_bytes()))
-        .map(|(key, (_, value))| {
-            (String::from_utf8_lossy(key).into_owned(), serde_json::from_slice(value).unwrap_or_default())
-        })
+        .map(|(key, (_, value))| (String::from_utf8_lossy(key).into_owned(), super::decode(value)))
 }
 
 /// Returns the differences from the desired state, one line each. `running` has the UIDs of the running pods by node.

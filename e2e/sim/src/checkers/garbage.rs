@@ -31,6 +31,7 @@ pub fn orphans(state: &State) -> Vec<String> {
         .iter()
         .filter(|(key, _)| !key.starts_with(b"/claims/") && !key.starts_with(b"/registers/"))
         .map(|(key, (_, value))| {
+            // Secrets are encrypted, and the records of the API server are no objects.
             let value = serde_json::from_slice(value).unwrap_or_default();
             (String::from_utf8_lossy(key).into_owned(), value)
         })
@@ -67,7 +68,7 @@ fn claims(state: &State) -> Vec<String> {
     let services: Vec<Value> = state
         .range(bytes::Bytes::from_static(b"/core/services/")..)
         .take_while(|(key, _)| key.starts_with(b"/core/services/"))
-        .map(|(_, (_, value))| serde_json::from_slice(value).unwrap_or_default())
+        .map(|(_, (_, value))| super::decode(value))
         .collect();
     let is_used = |claim: &str| {
         services.iter().any(|service| {

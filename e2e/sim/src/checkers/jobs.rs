@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
 use store_core::{KvChange, KvEvent};
 
 use crate::event_loop::Sim;
@@ -26,7 +25,7 @@ impl Jobs {
     /// Checks a store event of a Job.
     pub fn applied(&self, event: &KvEvent) {
         let KvChange::Put { value, .. } = &event.change else { return };
-        let job: Value = serde_json::from_slice(value).unwrap_or_default();
+        let job = super::decode(value);
         let mut recorded = self.recorded.borrow_mut();
         let pods = recorded.entry(job["metadata"]["uid"].to_string()).or_default();
         // The successes of an indexed Job are a set of indexes, which has no duplicates.

@@ -4,7 +4,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use serde_json::Value;
 use store_core::{KvChange, KvEvent};
 
 use crate::event_loop::Sim;
@@ -43,7 +42,7 @@ impl Pods {
     /// Checks a store event of a pod.
     pub fn applied(&self, event: &KvEvent) {
         let KvChange::Put { value, .. } = &event.change else { return };
-        let pod: Value = serde_json::from_slice(value).unwrap_or_default();
+        let pod = super::decode(value);
         let (Some(uid), Some(node)) = (pod["metadata"]["uid"].as_str(), pod["spec"]["nodeName"].as_str())
         else {
             return;

@@ -48,7 +48,7 @@ impl Replacements {
         for event in events.filter(|event| event.key.starts_with(b"/core/pods/")) {
             match &event.change {
                 KvChange::Put { value, .. } => {
-                    self.written(&event.key, &serde_json::from_slice(value).unwrap_or_default());
+                    self.written(&event.key, &super::decode(value));
                 }
                 KvChange::Delete { .. } => {
                     for pods in self.existing.values_mut() {

@@ -31,7 +31,7 @@ impl Services {
             addresses_by_service.remove(&event.key);
             return;
         };
-        let service: Value = serde_json::from_slice(value).unwrap_or_default();
+        let service = super::decode(value);
         let addresses = service["spec"]["clusterIPs"].as_array().into_iter().flatten();
         let addresses = addresses.filter_map(Value::as_str).filter(|it| *it != "None").map(str::to_owned);
         let ports = service["spec"]["ports"].as_array().into_iter().flatten();

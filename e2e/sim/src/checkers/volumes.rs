@@ -30,7 +30,7 @@ pub struct Volumes {
 /// Returns the object after an event; null if it was deleted.
 fn object_of(event: &KvEvent) -> Value {
     match &event.change {
-        KvChange::Put { value, .. } => serde_json::from_slice(value).unwrap_or_default(),
+        KvChange::Put { value, .. } => super::decode(value),
         KvChange::Delete { .. } => Value::Null,
     }
 }

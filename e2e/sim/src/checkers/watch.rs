@@ -59,7 +59,7 @@ impl Selection {
                 apiserver_core::json_scan::text(value, &path).is_some_and(|found| found == *expected)
             }
             Self::OnNode(node) => {
-                let pod: serde_json::Value = serde_json::from_slice(value).unwrap_or_default();
+                let pod = super::decode(value);
                 pod["spec"]["nodeName"].as_str() == Some(node)
             }
         }
