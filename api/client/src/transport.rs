@@ -132,47 +132,56 @@ impl Client {
         Self { inner: Arc::new(inner) }
     }
 
+    /// Returns a client with the same settings, except for those that `change` sets.
+    fn modified(&self, change: impl FnOnce(&mut ClientInner)) -> Self {
+        let mut inner = ClientInner::clone(&self.inner);
+        change(&mut inner);
+        Self { inner: Arc::new(inner) }
+    }
+
+    /// Returns the servers; `None` for in-process clients.
+    fn network(&self) -> Option<&ServerPool> {
+        match &self.inner.transport {
+            ClientTransport::Network(network) => Some(network),
+            ClientTransport::InProcess(_) => None,
+        }
+    }
+
     /// Returns the same client with this field manager for writes.
     #[must_use]
     pub fn with_field_manager(&self, manager: &str) -> Self {
-        let mut inner = ClientInner::clone(&self.inner);
-        inner.field_manager = Some(Arc::from(manager));
-        Self { inner: Arc::new(inner) }
+        self.modified(|inner| inner.field_manager = Some(Arc::from(manager)))
     }
 
     /// Returns the same client with fencing: the API server rejects its writes once another leader has acquired the
     /// Lease. `term` is the Lease and the term of the writer.
     #[must_use]
     pub fn with_fencing(&self, term: &LeaderTerm) -> Self {
-        let mut inner = ClientInner::clone(&self.inner);
         // Names of Leases and candidates are valid header values.
-        inner.leader_term = term.fence().parse().ok();
-        Self { inner: Arc::new(inner) }
+        self.modified(|inner| inner.leader_term = term.fence().parse().ok())
     }
 
     /// Returns the same client with this user agent. The API server uses it as field manager for writes without one.
     #[must_use]
     pub fn with_user_agent(&self, program: &'static str) -> Self {
-        let mut inner = ClientInner::clone(&self.inner);
-        inner.user_agent = Some(HeaderValue::from_static(program));
-        Self { inner: Arc::new(inner) }
+        self.modified(|inner| inner.user_agent = Some(HeaderValue::from_static(program)))
     }
 
     /// Returns the same client with a function that sees the status and headers of each response from the network.
     #[must_use]
     pub fn with_observer(&self, observer: ResponseObserver) -> Self {
-        Self { inner: Arc::new(ClientInner { observer: Some(observer), ..ClientInner::clone(&self.inner) }) }
+        self.modified(|inner| inner.observer = Some(observer))
     }
 
     /// Returns the same client with this timeout for all requests except watches and streams.
     #[must_use]
     pub fn with_request_timeout(&self, request_timeout: Duration) -> Self {
-        Self { inner: Arc::new(ClientInner { request_timeout, ..ClientInner::clone(&self.inner) }) }
+        self.modified(|inner| inner.request_timeout = request_timeout)
     }
 
     /// Returns the same client with one HTTP/2 connection per server for its watches.
     pub(crate) fn with_shared_watches(&self) -> Self {
-        Self { inner: Arc::new(ClientInner { shares_watches: true, ..ClientInner::clone(&self.inner) }) }
+        self.modified(|inner| inner.shares_watches = true)
     }
 
     pub(crate) fn shares_watches(&self) -> bool {
@@ -190,13 +199,9 @@ impl Client {
         cert_pem: &str,
         key_pem: &str,
     ) -> Result<(), crate::ConnectError> {
-        match &self.inner.transport {
-            ClientTransport::Network(network) => {
-                let identity = crate::credentials::certificate_auth(cert_pem, key_pem)?;
-                network.replace_identity(identity, Some(crate::credentials::parse_ca_certificates(ca_pem)?))
-            }
-            ClientTransport::InProcess(_) => Ok(()),
-        }
+        let Some(network) = self.network() else { return Ok(()) };
+        let identity = crate::credentials::certificate_auth(cert_pem, key_pem)?;
+        network.replace_identity(identity, Some(crate::credentials::parse_ca_certificates(ca_pem)?))
     }
 
     /// Returns a separate client for the current servers that authenticates only with a bearer token. See
@@ -205,13 +210,12 @@ impl Client {
     /// # Errors
     /// [`ConnectError::InProcess`](crate::ConnectError::InProcess) for in-process clients; or if the token is invalid.
     pub fn with_token(&self, token: &str) -> Result<Self, crate::ConnectError> {
-        let ClientTransport::Network(network) = &self.inner.transport else {
-            return Err(crate::ConnectError::InProcess);
-        };
-        let network = network.with_identity(crate::credentials::token_auth(token)?)?;
-        let mut inner = ClientInner::clone(&self.inner);
-        inner.transport = ClientTransport::Network(Arc::new(network));
-        Ok(Self { inner: Arc::new(inner) })
+        let network = self.network().ok_or(crate::ConnectError::InProcess)?;
+        Ok(self.with_network(network.with_identity(crate::credentials::token_auth(token)?)?))
+    }
+
+    fn with_network(&self, network: ServerPool) -> Self {
+        self.modified(|inner| inner.transport = ClientTransport::Network(Arc::new(network)))
     }
 
     /// Replaces the bearer token of this client and all its clones. Pending requests are not affected.
@@ -219,12 +223,8 @@ impl Client {
     /// # Errors
     /// See [`Client::with_token`]. The old token is kept.
     pub fn replace_token(&self, token: &str) -> Result<(), crate::ConnectError> {
-        match &self.inner.transport {
-            ClientTransport::Network(network) => {
-                network.replace_identity(crate::credentials::token_auth(token)?, None)
-            }
-            ClientTransport::InProcess(_) => Err(crate::ConnectError::InProcess),
-        }
+        let network = self.network().ok_or(crate::ConnectError::InProcess)?;
+        network.replace_identity(crate::credentials::token_auth(token)?, None)
     }
 
     /// Sets the URLs of the cluster's servers. If a server is unreachable, requests go to the next one. Does nothing
@@ -233,16 +233,13 @@ impl Client {
     /// # Errors
     /// If the list is empty or a URL is invalid. The old servers are kept.
     pub fn set_servers(&self, urls: &[String]) -> Result<(), crate::ConnectError> {
-        match &self.inner.transport {
-            ClientTransport::Network(network) => network.set_servers(urls),
-            ClientTransport::InProcess(_) => Ok(()),
-        }
+        self.network().map_or(Ok(()), |network| network.set_servers(urls))
     }
 
     /// Sends later requests to a server whose `HOST:PORT` is preferred, if there is one. Does nothing for in-process
     /// clients.
     pub fn prefer_servers(&self, is_preferred: impl Fn(&str) -> bool) {
-        if let ClientTransport::Network(network) = &self.inner.transport {
+        if let Some(network) = self.network() {
             network.prefer(is_preferred);
         }
     }
@@ -251,7 +248,7 @@ impl Client {
     /// servers always count as available.
     pub fn monitor_servers(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            if let ClientTransport::Network(network) = &self.inner.transport {
+            if let Some(network) = self.network() {
                 network.availability.monitor(|| network.probe()).await;
             }
         })
@@ -276,20 +273,13 @@ impl Client {
     }
 
     pub(crate) fn availability(&self) -> Option<&Availability> {
-        match &self.inner.transport {
-            ClientTransport::Network(network) => Some(&network.availability),
-            ClientTransport::InProcess(_) => None,
-        }
+        Some(&self.network()?.availability)
     }
 
     /// Returns a client without failover for each current server. They do not follow later changes of the identity.
     pub fn per_server(&self) -> Vec<Self> {
-        let ClientTransport::Network(network) = &self.inner.transport else { return vec![self.clone()] };
-        let client = |pool| {
-            let transport = ClientTransport::Network(Arc::new(pool));
-            Self { inner: Arc::new(ClientInner { transport, ..ClientInner::clone(&self.inner) }) }
-        };
-        network.split().into_iter().map(client).collect()
+        let Some(network) = self.network() else { return vec![self.clone()] };
+        network.split().into_iter().map(|pool| self.with_network(pool)).collect()
     }
 
     /// Returns the namespace of the kubeconfig's context, or `default`.
@@ -304,21 +294,12 @@ impl Client {
 
     /// Returns the URL of the current API server, without credentials; `None` for in-process clients.
     pub fn server_url(&self) -> Option<String> {
-        match &self.inner.transport {
-            ClientTransport::Network(network) => {
-                let url = network.current().0.to_string();
-                Some(without_credentials(url))
-            }
-            ClientTransport::InProcess(_) => None,
-        }
+        Some(without_credentials(self.network()?.current().0.to_string()))
     }
 
     /// Returns the underlying kube client, for WebSockets; `None` for in-process clients.
     pub fn kube(&self) -> Option<kube::Client> {
-        match &self.inner.transport {
-            ClientTransport::Network(network) => Some(network.current().1),
-            ClientTransport::InProcess(_) => None,
-        }
+        Some(self.network()?.current().1)
     }
 
     /// Sends a request unchanged (its URI is a path with a query), and returns any response, including errors of the
