@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use client_core::leader_election::LeaderTerm;
 use futures::future::BoxFuture;
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use jiff::Timestamp;
@@ -369,17 +369,21 @@ impl Client {
     /// [`ClientError::Status`] if the server rejected the request, [`ClientError::Transport`] if it did not respond
     /// in time.
     pub fn request_bytes(&self, request: Request<Body>) -> BoxFuture<'_, Result<Bytes, ClientError>> {
-        Box::pin(async move {
-            let response = async {
-                let response = self.round_trip(request).await?;
-                let code = response.status();
-                let body = collect(response.into_body()).await?;
-                if code.is_success() { Ok(body) } else { Err(ClientError::from_response(code, &body)) }
-            };
-            tokio::time::timeout(self.inner.request_timeout, response)
-                .await
-                .map_err(ClientError::transport)?
-        })
+        Box::pin(async move { Ok(self.exchange(request).await?.1) })
+    }
+
+    /// Returns the headers and the body of a successful response, within the request timeout.
+    async fn exchange(&self, request: Request<Body>) -> Result<(HeaderMap, Bytes), ClientError> {
+        let response = async {
+            let (parts, body) = self.round_trip(request).await?.into_parts();
+            let body = collect(body).await?;
+            if parts.status.is_success() {
+                Ok((parts.headers, body))
+            } else {
+                Err(ClientError::from_response(parts.status, &body))
+            }
+        };
+        tokio::time::timeout(self.inner.request_timeout, response).await.map_err(ClientError::transport)?
     }
 
     /// Sends a request and returns the body of a successful response as text.
@@ -400,21 +404,11 @@ impl Client {
         request: Request<Body>,
     ) -> BoxFuture<'_, Result<(Option<Timestamp>, String), ClientError>> {
         Box::pin(async move {
-            let response = async {
-                let response = self.round_trip(request).await?;
-                let (parts, body) = response.into_parts();
-                let date = parts.headers.get(header::DATE).and_then(|date| date.to_str().ok());
-                let date =
-                    date.and_then(|date| jiff::fmt::rfc2822::parse(date).ok()).map(|date| date.timestamp());
-                let body = collect(body).await?;
-                match parts.status.is_success() {
-                    true => Ok((date, String::from_utf8(body.into()).map_err(ClientError::transport)?)),
-                    false => Err(ClientError::from_response(parts.status, &body)),
-                }
-            };
-            tokio::time::timeout(self.inner.request_timeout, response)
-                .await
-                .map_err(ClientError::transport)?
+            let (headers, body) = self.exchange(request).await?;
+            let date = headers.get(header::DATE).and_then(|date| date.to_str().ok());
+            let date =
+                date.and_then(|date| jiff::fmt::rfc2822::parse(date).ok()).map(|date| date.timestamp());
+            Ok((date, String::from_utf8(body.into()).map_err(ClientError::transport)?))
         })
     }
 
