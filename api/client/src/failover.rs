@@ -32,12 +32,15 @@ const TIMEOUT_AFTER_RETURN: Duration = Duration::from_secs(1);
 /// Object that probes read. Unlike a health check, a read succeeds only if the servers have a quorum.
 const PROBE_PATH: &str = "/api/v1/namespaces/default/services/kubernetes";
 
+/// URL and client of each server.
+type Servers = Vec<(Uri, kube::Client)>;
+
 /// Connection pools, one for each server.
 pub(crate) struct ServerPool {
     /// Configuration of all clients, except for the URL. Locked while servers or the identity are replaced.
     config: Mutex<kube::Config>,
     routes: Option<Routes>,
-    servers: ArcSwap<Vec<(Uri, kube::Client)>>,
+    servers: ArcSwap<Servers>,
     /// Counter of server changes. Modulo the number of servers, it is the index of the current server.
     current: AtomicUsize,
     /// Value of [`RESPONSE_TIMEOUT`], which tests change.
@@ -61,14 +64,24 @@ impl ServerPool {
     /// Creates a pool with the server in the configuration.
     pub(crate) fn new(config: kube::Config, routes: Option<Routes>) -> Result<Self, ConnectError> {
         let servers = connect(&config, std::slice::from_ref(&config.cluster_url), routes.as_ref())?;
-        Ok(Self {
+        Ok(Self::from_servers(config, routes, servers, 0))
+    }
+
+    fn from_servers(config: kube::Config, routes: Option<Routes>, servers: Servers, current: usize) -> Self {
+        Self {
             routes,
             config: Mutex::new(config),
             servers: ArcSwap::from_pointee(servers),
-            current: AtomicUsize::new(0),
+            current: AtomicUsize::new(current),
             response_timeout: RESPONSE_TIMEOUT,
             availability: Availability::default(),
-        })
+        }
+    }
+
+    /// Returns new clients with this configuration for the current servers.
+    fn reconnect(&self, config: &kube::Config) -> Result<Servers, ConnectError> {
+        let urls: Vec<Uri> = self.servers.load().iter().map(|(url, _)| url.clone()).collect();
+        connect(config, &urls, self.routes.as_ref())
     }
 
     /// Returns the current server.
@@ -80,32 +93,16 @@ impl ServerPool {
     /// Returns a pool for each server. They share the connections of this pool.
     pub(crate) fn split(&self) -> Vec<Self> {
         let config = self.config.lock();
-        let pool = |server: &(Uri, kube::Client)| Self {
-            config: Mutex::new(config.clone()),
-            routes: self.routes.clone(),
-            servers: ArcSwap::from_pointee(vec![server.clone()]),
-            current: AtomicUsize::new(0),
-            response_timeout: self.response_timeout,
-            availability: Availability::default(),
-        };
-        self.servers.load().iter().map(pool).collect()
+        let pool = |server| Self::from_servers(config.clone(), self.routes.clone(), vec![server], 0);
+        self.servers.load().iter().cloned().map(pool).collect()
     }
 
     /// Returns a pool with the same servers, but with another identity and its own connections.
     pub(crate) fn with_identity(&self, identity: AuthInfo) -> Result<Self, ConnectError> {
         let mut config = self.config.lock().clone();
         config.auth_info = identity;
-        let urls: Vec<Uri> = self.servers.load().iter().map(|(url, _)| url.clone()).collect();
-        let servers = ArcSwap::from_pointee(connect(&config, &urls, self.routes.as_ref())?);
-        let current = AtomicUsize::new(self.current.load(Ordering::Relaxed));
-        Ok(Self {
-            config: Mutex::new(config),
-            routes: self.routes.clone(),
-            servers,
-            current,
-            response_timeout: self.response_timeout,
-            availability: Availability::default(),
-        })
+        let servers = self.reconnect(&config)?;
+        Ok(Self::from_servers(config, self.routes.clone(), servers, self.current.load(Ordering::Relaxed)))
     }
 
     /// Replaces the identity for new requests, and the trusted CAs if given. New connections are used for this.
@@ -120,8 +117,7 @@ impl ServerPool {
         if ca_certificates.is_some() {
             next.root_cert = ca_certificates;
         }
-        let urls: Vec<Uri> = self.servers.load().iter().map(|(url, _)| url.clone()).collect();
-        self.servers.store(Arc::new(connect(&next, &urls, self.routes.as_ref())?));
+        self.servers.store(Arc::new(self.reconnect(&next)?));
         *config = next;
         Ok(())
     }
@@ -256,11 +252,7 @@ async fn is_available(index: usize, client: kube::Client) -> Option<usize> {
     (!status.is_server_error() && status != StatusCode::UNAUTHORIZED).then_some(index)
 }
 
-fn connect(
-    config: &kube::Config,
-    urls: &[Uri],
-    routes: Option<&Routes>,
-) -> Result<Vec<(Uri, kube::Client)>, ConnectError> {
+fn connect(config: &kube::Config, urls: &[Uri], routes: Option<&Routes>) -> Result<Servers, ConnectError> {
     let client = |url: &Uri| {
         let mut config = config.clone();
         config.cluster_url = url.clone();
