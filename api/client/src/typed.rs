@@ -7,6 +7,7 @@ use client_core::object::{ObjectRef, RestMapping};
 use futures::future::BoxFuture;
 use http::Method;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -29,14 +30,6 @@ struct ListPage<'a> {
     metadata: ListMeta,
     #[serde(borrow, default)]
     items: Vec<&'a RawValue>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct ListMeta {
-    resource_version: Option<String>,
-    #[serde(rename = "continue")]
-    continue_token: Option<String>,
 }
 
 // === impl Client ===
@@ -101,7 +94,7 @@ impl Client {
                     add(item.get()).map_err(ClientError::Decode)?;
                 }
 
-                let Some(token) = page.metadata.continue_token.filter(|token| !token.is_empty()) else {
+                let Some(token) = page.metadata.continue_.filter(|token| !token.is_empty()) else {
                     return Ok(page.metadata.resource_version.unwrap_or_default());
                 };
                 params.continue_token = Some(token);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api_typed::json::FromJson as _;
 use api_typed::object::{Object, ObjectKey, PartialObjectMetadata};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -25,17 +26,9 @@ pub type DecodeErrorHandler<'a> = &'a mut dyn FnMut(Option<&ObjectKey>, serde_js
 #[derive(Deserialize)]
 struct RawPage<'a> {
     #[serde(default)]
-    metadata: RawMeta,
+    metadata: ListMeta,
     #[serde(borrow, default)]
     items: Option<Vec<&'a RawValue>>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RawMeta {
-    resource_version: Option<String>,
-    #[serde(rename = "continue")]
-    continue_token: Option<String>,
 }
 
 /// Line of a watch. The object is not decoded.
@@ -91,7 +84,7 @@ pub fn decode_page(
     }
     Ok(ObjectPage {
         resource_version: page.metadata.resource_version.unwrap_or_default(),
-        continue_token: page.metadata.continue_token,
+        continue_token: page.metadata.continue_,
         items,
         undecodable,
     })
