@@ -75,9 +75,7 @@ impl Client {
         namespace: Option<&str>,
         params: &ListParams,
     ) -> Result<Value, ClientError> {
-        let mut query = Query::new(resource.collection_path(namespace));
-        params.add_to(&mut query);
-        let mut page: Value = self.get_path(&query.finish()).await?;
+        let mut page: Value = self.get_path(&params.append_to(resource.collection_path(namespace))).await?;
         let items = page.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten();
         for item in items.filter_map(Value::as_object_mut) {
             item.entry("apiVersion").or_insert_with(|| Value::String(resource.api_version()));
@@ -147,9 +145,8 @@ impl Client {
         params: &ListParams,
         options: &DeleteOptions,
     ) -> Result<Value, ClientError> {
-        let mut query = Query::new(resource.collection_path(namespace));
-        params.add_to(&mut query);
-        let bytes = self.delete_bytes(&query.finish(), options).await?;
+        let path = params.append_to(resource.collection_path(namespace));
+        let bytes = self.delete_bytes(&path, options).await?;
         serde_json::from_slice(&bytes).map_err(ClientError::Decode)
     }
 
@@ -159,38 +156,33 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn write(&self, write: ApiWrite, recorder: &EventRecorder) -> Result<Bytes, ClientError> {
-        match write {
+        let (method, path, object) = match write {
             ApiWrite::Create { resource, namespace, object } => {
-                let path = resource.collection_path(Some(&namespace));
-                self.send_bytes(Method::POST, path, object.to_string().into_bytes(), &WriteParams::default())
-                    .await
+                (Method::POST, resource.collection_path(Some(&namespace)), object)
             }
             ApiWrite::CreateSubresource { target, subresource, object } => {
-                let path = target.path(Some(subresource));
-                self.send_bytes(Method::POST, path, object.to_string().into_bytes(), &WriteParams::default())
-                    .await
+                (Method::POST, target.path(Some(subresource)), object)
             }
             ApiWrite::ReplaceSubresource { target, subresource, object } => {
-                let path = target.path(Some(subresource));
-                self.send_bytes(Method::PUT, path, object.to_string().into_bytes(), &WriteParams::default())
-                    .await
+                (Method::PUT, target.path(Some(subresource)), object)
             }
             ApiWrite::Patch { target, subresource, precondition, kind, mut body } => {
                 precondition.add_to_patch(kind, &mut body);
                 let mut patch = Patch::new(kind, body);
                 patch.subresource = subresource.map(str::to_owned);
-                self.patch_bytes(&target, &patch).await
+                return self.patch_bytes(&target, &patch).await;
             }
             ApiWrite::Delete { target, precondition, grace_period_seconds, propagation } => {
                 let options =
                     DeleteOptions { precondition, grace_period_seconds, propagation, dry_run: false };
-                self.delete_bytes(&target.path(None), &options).await
+                return self.delete_bytes(&target.path(None), &options).await;
             }
             ApiWrite::Event(event) => {
                 recorder.record(event);
-                Ok(Bytes::new())
+                return Ok(Bytes::new());
             }
-        }
+        };
+        self.send_bytes(method, path, object.to_string().into_bytes(), &WriteParams::default()).await
     }
 
     pub(crate) fn get_bytes<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes, ClientError>> {
@@ -220,8 +212,8 @@ impl Client {
         Box::pin(async move {
             let mut document =
                 delete_options(&options.precondition, options.grace_period_seconds, options.propagation);
-            if let (true, Value::Object(map)) = (options.dry_run, &mut document) {
-                map.insert("dryRun".to_owned(), serde_json::json!(["All"]));
+            if options.dry_run {
+                document["dryRun"] = serde_json::json!(["All"]);
             }
             let body = serde_json::to_vec(&document).map_err(ClientError::request)?;
             self.request_bytes(Self::new_request_with_body(Method::DELETE, path, "application/json", body)?)
@@ -239,13 +231,8 @@ impl Client {
         Box::pin(async move {
             let mut query = Query::new(path);
             params.add_to(&mut query, self.field_manager());
-            self.request_bytes(Self::new_request_with_body(
-                method,
-                &query.finish(),
-                "application/json",
-                body,
-            )?)
-            .await
+            let request = Self::new_request_with_body(method, &query.finish(), "application/json", body)?;
+            self.request_bytes(request).await
         })
     }
 

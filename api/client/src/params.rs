@@ -86,6 +86,13 @@ impl ListParams {
         self
     }
 
+    /// Returns the path of a collection with these parameters.
+    pub(crate) fn append_to(&self, path: String) -> String {
+        let mut query = Query::new(path);
+        self.add_to(&mut query);
+        query.finish()
+    }
+
     pub(crate) fn add_to(&self, query: &mut Query) {
         query.add_opt("labelSelector", self.label_selector.as_deref());
         query.add_opt("fieldSelector", self.field_selector.as_deref());

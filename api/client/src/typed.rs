@@ -2,17 +2,16 @@
 
 use api_typed::json::FromJson;
 use api_typed::object::{ObjectKey, TypedObject};
-use bytes::Bytes;
 use client_core::object::{ObjectRef, RestMapping};
 use futures::future::BoxFuture;
 use http::Method;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use serde::Deserialize;
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
-use crate::params::{DeleteOptions, ListParams, Patch, Query, WriteParams};
+use crate::params::{DeleteOptions, ListParams, Patch, WriteParams};
 use crate::{Client, ClientError};
 
 /// All objects of a collection.
@@ -86,9 +85,8 @@ impl Client {
         params.limit.get_or_insert(client_core::reflector::PAGE_SIZE);
         Box::pin(async move {
             loop {
-                let mut query = Query::new(path.clone());
-                params.add_to(&mut query);
-                let body = self.request_bytes(Self::new_request(Method::GET, &query.finish())?).await?;
+                let request = Self::new_request(Method::GET, &params.append_to(path.clone()))?;
+                let body = self.request_bytes(request).await?;
                 let page: ListPage<'_> = serde_json::from_slice(&body).map_err(ClientError::Decode)?;
                 for item in page.items {
                     add(item.get()).map_err(ClientError::Decode)?;
@@ -167,17 +165,9 @@ impl Client {
             "metadata": {"namespace": &*pod.namespace, "name": &*pod.name},
             "deleteOptions": delete,
         });
-        self.post_subresource(pod, "eviction", &eviction).await.map(drop)
-    }
-
-    async fn post_subresource(
-        &self,
-        pod: &ObjectKey,
-        subresource: &str,
-        body: &Value,
-    ) -> Result<Bytes, ClientError> {
-        let path = ObjectRef::of::<Pod>(pod.clone()).path(Some(subresource));
-        self.send_bytes(Method::POST, path, body.to_string().into_bytes(), &WriteParams::default()).await
+        let path = ObjectRef::of::<Pod>(pod.clone()).path(Some("eviction"));
+        let body = eviction.to_string().into_bytes();
+        self.send_bytes(Method::POST, path, body, &WriteParams::default()).await.map(drop)
     }
 }
 

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::ListScope;
 use super::cache::{AnyInformer, NextStep};
-use crate::params::{ListParams, Query};
+use crate::params::ListParams;
 use crate::watch::LineStream;
 use crate::{Client, ClientError};
 
@@ -86,9 +86,8 @@ impl ListWatcher {
         rng: &mut StdRng,
     ) -> Result<NextStep, ClientError> {
         let params = ListParams { limit: Some(limit), continue_token, ..self.scope.params() };
-        let mut query = Query::new(self.resource.collection_path(self.scope.namespace.as_deref()));
-        params.add_to(&mut query);
-        let mut request = Client::new_request(http::Method::GET, &query.finish())?;
+        let path = self.resource.collection_path(self.scope.namespace.as_deref());
+        let mut request = Client::new_request(http::Method::GET, &params.append_to(path))?;
         let accept = if self.partial { METADATA_LIST } else { self.scope.accept() };
         request.headers_mut().insert(http::header::ACCEPT, http::HeaderValue::from_static(accept));
         let body = self.client.request_bytes(request).await?;
