@@ -41,7 +41,6 @@ pub struct EventRecorder {
 struct RecorderInner {
     client: Client,
     source: EventSource,
-    instance: String,
     runtime: Handle,
     /// Channels to the writers. Each writer is started by its first event, because most recorders have few.
     writers: [OnceLock<mpsc::Sender<RecorderMessage>>; SHARDS],
@@ -56,7 +55,6 @@ enum RecorderMessage {
 struct EventWriter {
     client: Client,
     source: EventSource,
-    instance: String,
     correlator: EventCorrelator,
 }
 
@@ -69,7 +67,6 @@ impl EventRecorder {
         let shared = RecorderInner {
             client: client.clone(),
             source: EventSource { component: Some(component.to_owned()), host: host.map(str::to_owned) },
-            instance: host.unwrap_or(component).to_owned(),
             runtime: Handle::current(),
             writers: [const { OnceLock::new() }; SHARDS],
         };
@@ -137,7 +134,6 @@ impl RecorderInner {
         let writer = EventWriter {
             client: self.client.clone(),
             source: self.source.clone(),
-            instance: self.instance.clone(),
             correlator: EventCorrelator::new(4096 / SHARDS),
         };
         self.runtime.spawn(writer.run(receiver));
@@ -242,7 +238,7 @@ impl EventWriter {
             last_timestamp: Some(Time(record.last)),
             source: Some(self.source.clone()),
             reporting_component: self.source.component.clone(),
-            reporting_instance: Some(self.instance.clone()),
+            reporting_instance: self.source.host.as_ref().or(self.source.component.as_ref()).cloned(),
             ..Event::default()
         }
     }

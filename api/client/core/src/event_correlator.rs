@@ -187,16 +187,16 @@ impl EventCorrelator {
         } else {
             fingerprint((similar, Some(&*event.message)))
         };
-        if let Some(known) = self.known.get(key) {
-            known.count = known.count.saturating_add(1);
-            let name = known.name.to_string();
-            let count = known.count;
-            let first = known.first;
-            return CorrelateResult::Update(EventRecord { event, name, count, first, last: now.wall });
-        }
-        let name = event_name(&event.regarding, now.wall);
-        self.known.put(key, KnownEvent { name: name.as_str().into(), count: 1, first: now.wall });
-        CorrelateResult::Create(EventRecord { event, name, count: 1, first: now.wall, last: now.wall })
+        let known = self.known.get_or_insert_with(key, || KnownEvent {
+            name: event_name(&event.regarding, now.wall).into(),
+            count: 0,
+            first: now.wall,
+        });
+        known.count = known.count.saturating_add(1);
+
+        let name = known.name.to_string();
+        let record = EventRecord { event, name, count: known.count, first: known.first, last: now.wall };
+        if record.count == 1 { CorrelateResult::Create(record) } else { CorrelateResult::Update(record) }
     }
 
     /// Forgets an Event object that no longer exists, so that the next occurrence creates a new one.
@@ -205,10 +205,7 @@ impl EventCorrelator {
     }
 
     fn admit(&mut self, object: Fingerprint, now: MonotonicTime) -> bool {
-        let Some(bucket) = self.buckets.get(object) else {
-            self.buckets.put(object, TokenBucket { tokens: BURST - 1.0, at: now });
-            return true;
-        };
+        let bucket = self.buckets.get_or_insert_with(object, || TokenBucket { tokens: BURST, at: now });
         let gained = now.saturating_sub(bucket.at).as_secs_f64() / REFILL.as_secs_f64();
         bucket.tokens = (bucket.tokens + gained).min(BURST);
         bucket.at = now;
@@ -221,18 +218,16 @@ impl EventCorrelator {
 
     /// Whether similar events have so many different messages that they are combined.
     fn aggregate(&mut self, key: Fingerprint, message: Fingerprint, now: MonotonicTime) -> bool {
-        if let Some(similar) = self.similar.get(key) {
-            if now.saturating_sub(similar.last) > AGGREGATION_INTERVAL {
-                similar.messages.clear();
-            }
-            similar.last = now;
-            if similar.messages.len() < MAX_SIMILAR && !similar.messages.contains(&message) {
-                similar.messages.push(message);
-            }
-            return similar.messages.len() >= MAX_SIMILAR;
+        let similar =
+            self.similar.get_or_insert_with(key, || AggregateRecord { messages: vec![message], last: now });
+        if now.saturating_sub(similar.last) > AGGREGATION_INTERVAL {
+            similar.messages.clear();
         }
-        self.similar.put(key, AggregateRecord { messages: vec![message], last: now });
-        false
+        similar.last = now;
+        if similar.messages.len() < MAX_SIMILAR && !similar.messages.contains(&message) {
+            similar.messages.push(message);
+        }
+        similar.messages.len() >= MAX_SIMILAR
     }
 }
 
@@ -260,26 +255,21 @@ impl<V> LruMap<V> {
         Self { limit, values: BTreeMap::new(), order: BTreeMap::new(), clock: 0 }
     }
 
-    fn get(&mut self, key: Fingerprint) -> Option<&mut V> {
-        let (used, value) = self.values.get_mut(&key)?;
-        self.clock += 1;
-        if let Some(key) = self.order.remove(used) {
-            self.order.insert(self.clock, key);
-        }
-        *used = self.clock;
-        Some(value)
-    }
-
-    fn put(&mut self, key: Fingerprint, value: V) {
-        self.clock += 1;
-        if let Some((used, _)) = self.values.insert(key, (self.clock, value)) {
-            self.order.remove(&used);
-        }
-        self.order.insert(self.clock, key);
-        while self.values.len() > self.limit {
-            let Some((_, oldest)) = self.order.pop_first() else { break };
+    /// Returns an entry, and makes it the most recently used one.
+    fn get_or_insert_with(&mut self, key: Fingerprint, create: impl FnOnce() -> V) -> &mut V {
+        if self.values.len() >= self.limit
+            && !self.values.contains_key(&key)
+            && let Some((_, oldest)) = self.order.pop_first()
+        {
             self.values.remove(&oldest);
         }
+
+        self.clock += 1;
+        let (used, value) = self.values.entry(key).or_insert_with(|| (self.clock, create()));
+        self.order.remove(used);
+        self.order.insert(self.clock, key);
+        *used = self.clock;
+        value
     }
 
     fn remove_where(&mut self, matches: impl Fn(&V) -> bool) {
