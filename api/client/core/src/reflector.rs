@@ -211,19 +211,22 @@ impl Reflector {
     /// Processes an input.
     pub fn handle(&mut self, event: ReflectorEvent, now: MonotonicTime, rng: &mut dyn RngCore) {
         match (event, &self.state) {
-            (ReflectorEvent::Page(page), ReflectorState::Listing { first }) => {
-                let first = *first;
-                self.handle_page(page, first);
-            }
+            (ReflectorEvent::Page(page), &ReflectorState::Listing { first }) => self.handle_page(page, first),
             (ReflectorEvent::Watch(event), ReflectorState::Watching { .. }) => self.handle_watch_event(event),
             (ReflectorEvent::Failed(error), ReflectorState::Listing { .. }) => {
                 self.list_failed(&error, now, rng)
             }
-            (ReflectorEvent::Failed(error), ReflectorState::Watching { since, events }) => {
-                let since = *since;
-                let events = *events;
-                self.watch_failed(&error, since, events, now, rng);
-            }
+            (ReflectorEvent::Failed(error), &ReflectorState::Watching { since, events }) => match error {
+                // Only a list can catch up, as after a list whose continue token has expired.
+                ReflectorError::Expired => self.list_failed(&error, now, rng),
+                ReflectorError::Ended if events > 0 || now.saturating_sub(since) >= MIN_WATCH_DURATION => {
+                    self.state = ReflectorState::NeedWatch;
+                }
+                ReflectorError::Ended | ReflectorError::Other(_) => {
+                    let until = now.saturating_add(self.backoff.next_delay(rng));
+                    self.state = ReflectorState::Waiting { until, relist: false };
+                }
+            },
             (ReflectorEvent::Timeout, ReflectorState::Waiting { until, .. }) if *until <= now => self.retry(),
             (ReflectorEvent::ServerReturned, _) => {
                 self.backoff.reset();
@@ -371,26 +374,5 @@ impl Reflector {
         }
         let until = now.saturating_add(self.backoff.next_delay(rng));
         self.state = ReflectorState::Waiting { until, relist: true };
-    }
-
-    fn watch_failed(
-        &mut self,
-        error: &ReflectorError,
-        since: MonotonicTime,
-        events: u64,
-        now: MonotonicTime,
-        rng: &mut dyn RngCore,
-    ) {
-        match error {
-            // Only a list can catch up, as after a list whose continue token has expired.
-            ReflectorError::Expired => self.list_failed(error, now, rng),
-            ReflectorError::Ended if events > 0 || now.saturating_sub(since) >= MIN_WATCH_DURATION => {
-                self.state = ReflectorState::NeedWatch;
-            }
-            ReflectorError::Ended | ReflectorError::Other(_) => {
-                let until = now.saturating_add(self.backoff.next_delay(rng));
-                self.state = ReflectorState::Waiting { until, relist: false };
-            }
-        }
     }
 }
