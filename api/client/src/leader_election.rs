@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use client_core::leader_election::{
     ElectionAction, ElectionEvent, LeaderElectionConfig, LeaderElector, LeaderRole,
 };
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{BoxStream, StreamExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
 use metrics::{Gauges, Labels};
@@ -45,18 +46,16 @@ async fn run(
     let lease = config.lease.clone();
     let status = MASTER_STATUS.get_or_create_owned(&Labels::new([("name", &lease.name)]));
     let mut elector = LeaderElector::new(config);
-    let mut request: Option<futures::future::BoxFuture<'static, ElectionEvent>> = None;
+    let mut request: Option<BoxFuture<'static, ElectionEvent>> = None;
     let mut stopping = false;
     while !elector.is_stopped() {
         if request.is_none()
             && let Some(action) = elector.poll_action(crate::clock::now())
         {
-            let client = client.clone();
-            let lease = lease.clone();
-            request = Some(Box::pin(execute(client, lease, action)));
+            request = Some(Box::pin(execute(client.clone(), lease.clone(), action)));
         }
         let event = tokio::select! {
-            event = pending_response(&mut request) => {
+            Some(event) = OptionFuture::from(request.as_mut()) => {
                 request = None;
                 event
             }
@@ -92,15 +91,6 @@ fn log_role(lease: &api_typed::object::ObjectKey, before: &LeaderRole, now: &Lea
             tracing::info!(target: "orlop::leadership", %lease, "no longer holds the Lease");
         }
         (LeaderRole::Follower { .. }, LeaderRole::Follower { leader: None }) => {}
-    }
-}
-
-async fn pending_response(
-    request: &mut Option<futures::future::BoxFuture<'static, ElectionEvent>>,
-) -> ElectionEvent {
-    match request {
-        Some(request) => request.await,
-        None => std::future::pending().await,
     }
 }
 

@@ -101,21 +101,19 @@ pub struct LeaderTerm {
 }
 
 /// State of a [`LeaderElector`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 enum ElectionState {
     /// The next action is to read the Lease.
     Start,
     /// Waiting for a response.
     AwaitingResponse { write: bool },
     /// The next action is this write.
-    Write(Box<ElectionAction>),
+    Write(ElectionAction),
     /// Waiting for the next attempt.
     Waiting { until: MonotonicTime },
     /// Stopped: the Lease was released, there was nothing to release, or the release timed out.
     Stopped,
 }
-
-impl Eq for ElectionAction {}
 
 /// State machine of one candidate.
 #[derive(Debug)]
@@ -221,7 +219,7 @@ impl LeaderElector {
             ElectionState::Write(action) => {
                 self.state = ElectionState::AwaitingResponse { write: true };
                 self.sent_at = now.moment;
-                Some(*action)
+                Some(action)
             }
             other => {
                 self.state = other;
@@ -302,7 +300,7 @@ impl LeaderElector {
         if let Some(own) = lease.as_ref().filter(|lease| self.is_held_by_us(lease)) {
             if self.needs_renewal(own, now.moment) {
                 let renewed = self.claimed_lease(own.clone(), true, now.wall);
-                self.state = ElectionState::Write(Box::new(ElectionAction::Update(Box::new(renewed))));
+                self.state = ElectionState::Write(ElectionAction::Update(Box::new(renewed)));
             } else {
                 self.wait(now.moment, rng);
             }
@@ -312,12 +310,12 @@ impl LeaderElector {
         self.role = LeaderRole::Follower { leader: lease.as_ref().and_then(holder).map(str::to_owned) };
         match self.takeover_time(lease.as_ref(), since) {
             Some(at) if at <= now.moment => {
-                self.state = ElectionState::Write(Box::new(match lease {
+                self.state = ElectionState::Write(match lease {
                     Some(lease) => {
                         ElectionAction::Update(Box::new(self.claimed_lease(lease, false, now.wall)))
                     }
                     None => ElectionAction::Create(Box::new(self.new_lease(now.wall))),
-                }));
+                });
             }
             // Only the Raft leader competes, so its attempts need no jitter.
             Some(at) if self.raft_leader_since.is_some() => {
@@ -365,7 +363,7 @@ impl LeaderElector {
                     spec.renew_time = Some(MicroTime(wall));
                     spec.acquire_time = Some(MicroTime(wall));
                 }
-                ElectionState::Write(Box::new(ElectionAction::Update(Box::new(lease))))
+                ElectionState::Write(ElectionAction::Update(Box::new(lease)))
             }
             None => ElectionState::Stopped,
         };
