@@ -64,11 +64,8 @@ impl LogFile {
         while backup(time).exists() {
             time += SignedDuration::from_millis(1);
         }
-        match fs::rename(&self.path, backup(time)) {
-            // Another program has moved or removed the file.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
+        // Another program may have moved or removed the file.
+        hostfile::ignore_not_found(fs::rename(&self.path, backup(time)))
     }
 
     /// Returns the parts of a rotated file's name before and after the time.

@@ -77,12 +77,8 @@ pub(super) fn read_optional(path: &Path) -> Result<Option<Vec<u8>>, PkiError> {
 
 /// Deletes a file if it exists.
 pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(file_error(path, "removing", error))
-        }
-        _ => Ok(()),
-    }
+    hostfile::ignore_not_found(std::fs::remove_file(path))
+        .map_err(|source| file_error(path, "removing", source))
 }
 
 /// Writes a file atomically, readable only by its owner.

@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hostfile::{Access, Durability};
+use hostfile::{Access, Durability, ignore_not_found};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{Digest, SHA256, digest};
 
@@ -41,10 +41,6 @@ fn key_path(dir: &Path) -> PathBuf {
 fn parse_key(bytes: &[u8]) -> io::Result<LessSafeKey> {
     let key = UnboundKey::new(&CHACHA20_POLY1305, bytes);
     key.map(LessSafeKey::new).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "its key is damaged"))
-}
-
-fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
-    outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 // === impl CacheFiles ===
