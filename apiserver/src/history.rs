@@ -104,17 +104,7 @@ async fn ask(
     query: &Query,
     deadline: tokio::time::Instant,
 ) -> Option<Report> {
-    if !tunnels.is_connected(node) || tokio::time::Instant::now() >= deadline {
-        return None;
-    }
-
-    let error = match tokio::time::timeout_at(deadline, fetch(tunnels, node, query)).await {
-        Ok(Ok(report)) => return Some(report),
-        Ok(Err(error)) => error.to_string(),
-        Err(timeout) => timeout.to_string(),
-    };
-    tracing::debug!(node, error, "cannot get the history from node agent");
-    None
+    stats_client::ask(tunnels, node, "the history", deadline, fetch(tunnels, node, query)).await
 }
 
 async fn fetch(tunnels: &TunnelRegistry, node: &str, query: &Query) -> Result<Report, BodyError> {

@@ -11,6 +11,7 @@ use http::StatusCode;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::response_body::BodyError;
 use crate::stats_client;
 use crate::tunnel::TunnelRegistry;
 
@@ -41,7 +42,8 @@ async fn ask_all(tunnels: &TunnelRegistry, queries: Vec<(String, String)>, mut a
     let deadline = Instant::now() + TIMEOUT;
     let mut answers = futures::stream::iter(queries)
         .map(|(node, query): (String, String)| async move {
-            let answer = ask(tunnels, &node, query, deadline).await;
+            let request = fetch(tunnels, &node, query);
+            let answer = stats_client::ask(tunnels, &node, "the errors of routes", deadline, request).await;
             (node, answer)
         })
         .buffer_unordered(CONCURRENCY);
@@ -52,18 +54,10 @@ async fn ask_all(tunnels: &TunnelRegistry, queries: Vec<(String, String)>, mut a
     }
 }
 
-async fn ask(tunnels: &TunnelRegistry, node: &str, query: String, deadline: Instant) -> Option<Bytes> {
-    if !tunnels.is_connected(node) || Instant::now() >= deadline {
-        return None;
-    }
+async fn fetch(tunnels: &TunnelRegistry, node: &str, query: String) -> Result<Bytes, BodyError> {
     let query = NodeQuery::RouteErrors(query);
-    let response = stats_client::observe(tunnels, node, &query, MAX_RESPONSE_BYTES);
-    let error = match tokio::time::timeout_at(deadline, response).await {
-        Ok(Ok((StatusCode::OK, body))) => return Some(body),
-        Ok(Ok((status, body))) => format!("{status}: {}", String::from_utf8_lossy(&body)),
-        Ok(Err(error)) => error.to_string(),
-        Err(timeout) => timeout.to_string(),
-    };
-    tracing::debug!(node, error, "cannot get the errors of routes from node agent");
-    None
+    match stats_client::observe(tunnels, node, &query, MAX_RESPONSE_BYTES).await? {
+        (StatusCode::OK, body) => Ok(body),
+        (status, body) => Err(format!("{status}: {}", String::from_utf8_lossy(&body)).into()),
+    }
 }

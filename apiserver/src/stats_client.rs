@@ -61,26 +61,35 @@ impl StatsCache {
             return Some(summary.clone());
         }
 
-        // Hollow nodes have no agent.
-        if !tunnels.is_connected(node) {
-            return None;
-        }
-
-        let summary = match tokio::time::timeout(REQUEST_TIMEOUT, fetch(tunnels, node)).await {
-            Ok(Ok(summary)) => Arc::new(summary),
-            Ok(Err(error)) => {
-                tracing::debug!(node, %error, "cannot get metrics from node agent");
-                return None;
-            }
-            Err(_) => {
-                tracing::debug!(node, "timed out getting metrics from node agent");
-                return None;
-            }
-        };
+        let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
+        let summary = Arc::new(ask(tunnels, node, "metrics", deadline, fetch(tunnels, node)).await?);
 
         self.0.lock().insert(node.to_owned(), (Instant::now(), summary.clone()));
         Some(summary)
     }
+}
+
+/// Returns the result of a request to the agent of a node; `None` if there is none before the deadline. `subject` is
+/// for the log.
+pub(crate) async fn ask<T>(
+    tunnels: &TunnelRegistry,
+    node: &str,
+    subject: &str,
+    deadline: tokio::time::Instant,
+    request: impl Future<Output = Result<T, BodyError>>,
+) -> Option<T> {
+    // Hollow nodes have no agent.
+    if !tunnels.is_connected(node) || tokio::time::Instant::now() >= deadline {
+        return None;
+    }
+
+    let error = match tokio::time::timeout_at(deadline, request).await {
+        Ok(Ok(answer)) => return Some(answer),
+        Ok(Err(error)) => error.to_string(),
+        Err(timeout) => timeout.to_string(),
+    };
+    tracing::debug!(node, error, "cannot get {subject} from node agent");
+    None
 }
 
 async fn fetch(tunnels: &TunnelRegistry, node: &str) -> Result<StatsSummary, BodyError> {
