@@ -9,7 +9,6 @@ use arc_swap::ArcSwap;
 use http::{Method, Request, Response};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -20,7 +19,7 @@ use crate::pki::CertificateAuthority;
 use crate::response_body::{BodyError, ServerBody};
 use crate::tunnel::TunnelRegistry;
 use crate::webhook_client::connector::WebhookConnector;
-use crate::webhook_client::{IDLE_TIMEOUT, error_chain};
+use crate::webhook_client::error_chain;
 
 /// Connection pools by the name of the APIService.
 #[derive(Default)]
@@ -66,13 +65,8 @@ impl AggregatorClients {
             return Ok(pool.client.clone());
         }
         let ca_changes = ca.changes();
-        let tls = Arc::new(tls_config(ca, &api.service)?);
-        let connector =
-            WebhookConnector::new(tunnels.clone(), Arc::new(ArcSwap::from_pointee(route.clone())), tls);
-        let client = Client::builder(TokioExecutor::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_timer(TokioTimer::new())
-            .build(connector);
+        let tls = tls_config(ca, &api.service)?;
+        let client = WebhookConnector::client(tunnels, Arc::new(ArcSwap::from_pointee(route.clone())), tls);
         let pool =
             Pool { client: client.clone(), service: api.service.clone(), route: route.clone(), ca_changes };
         pools.insert(api.name.clone(), pool);

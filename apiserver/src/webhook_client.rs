@@ -5,7 +5,6 @@
 use std::collections::HashMap;
 use std::error::Error;
 use std::sync::Arc;
-use std::time::Duration;
 
 use apiserver_core::webhook_calls::{WebhookCall, WebhookCalls, WebhookError, WebhookResponse, WebhookRoute};
 use apiserver_core::{IdGenerator, WebhookResponses};
@@ -15,7 +14,6 @@ use futures::StreamExt as _;
 use http::{HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
 
 use crate::cert_verifier;
@@ -26,8 +24,6 @@ pub(crate) mod connector;
 
 /// Maximum number of concurrent webhook calls per API request.
 const MAX_INFLIGHT_CALLS: usize = 16;
-/// How long an unused connection stays open.
-pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of cached clients. When it is reached, all of them are dropped.
 const MAX_CLIENTS: usize = 128;
 /// Maximum size of a response.
@@ -132,12 +128,8 @@ impl WebhookClients {
             clients.clear();
         }
         let route = Arc::new(ArcSwap::from_pointee(call.route.clone()));
-        let tls = Arc::new(cert_verifier::for_ca_bundle(&call.ca_bundle)?);
-        let connector = WebhookConnector::new(tunnels.clone(), route.clone(), tls);
-        let client = Client::builder(TokioExecutor::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_timer(TokioTimer::new())
-            .build(connector);
+        let tls = cert_verifier::for_ca_bundle(&call.ca_bundle)?;
+        let client = WebhookConnector::client(tunnels, route.clone(), tls);
         let pool = Arc::new(WebhookPool { client, route });
         clients.insert(key, pool.clone());
         Ok(pool)

@@ -4,12 +4,15 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use apiserver_core::webhook_calls::{Endpoint, WebhookRoute};
 use arc_swap::ArcSwap;
 use http::Uri;
+use hyper::body::Body;
+use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection};
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use proto::tunnel::{Connect, session_request};
 use rand::seq::SliceRandom as _;
 use rustls::ClientConfig;
@@ -19,6 +22,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::tunnel::TunnelRegistry;
+
+/// How long an unused connection stays open.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Opens connections for one webhook.
 #[derive(Clone)]
@@ -39,12 +45,16 @@ type WebhookStream = Box<dyn ByteStream>;
 // === impl WebhookConnector ===
 
 impl WebhookConnector {
-    pub(crate) fn new(
-        tunnels: Arc<TunnelRegistry>,
+    /// Returns an HTTP client that reuses the connections of a new connector.
+    pub(crate) fn client<B: Body<Data: Send> + Send>(
+        tunnels: &Arc<TunnelRegistry>,
         route: Arc<ArcSwap<WebhookRoute>>,
-        tls: Arc<ClientConfig>,
-    ) -> WebhookConnector {
-        WebhookConnector { tunnels, route, tls }
+        tls: ClientConfig,
+    ) -> Client<WebhookConnector, B> {
+        Client::builder(TokioExecutor::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_timer(TokioTimer::new())
+            .build(WebhookConnector { tunnels: tunnels.clone(), route, tls: Arc::new(tls) })
     }
 
     async fn connect(self, uri: Uri) -> io::Result<TokioIo<WebhookStream>> {
