@@ -34,7 +34,7 @@ use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ConnectionLimits, ServerState};
 use crate::sessions::{self, CredentialKind, Session};
 use crate::tls::ClientChain;
-use crate::tunnel::{self, NodeName};
+use crate::tunnel;
 use crate::unauthenticated::{UnauthenticatedConnection, UnauthenticatedConnections};
 use crate::wakeup::poll_when_woken;
 use crate::{other_clusters, peer_tls, relay, tls};
@@ -108,8 +108,9 @@ impl HttpBuilders {
         HttpBuilders { http1, http2, http2_of_nodes }
     }
 
-    fn http2(&self, client: &CertIdentity) -> &http2::Builder<TokioExecutor> {
-        if client.node.is_some() { &self.http2_of_nodes } else { &self.http2 }
+    fn http2(&self, peer: &ConnectionIdentity) -> &http2::Builder<TokioExecutor> {
+        let is_node = peer.caller().is_some_and(|caller| caller.user.node().is_some());
+        if is_node { &self.http2_of_nodes } else { &self.http2 }
     }
 }
 
@@ -307,7 +308,7 @@ impl ConnectionAcceptor {
             tokio::time::sleep(REVOKED_TIMEOUT).await;
         });
         if is_peer_stream {
-            match CertIdentity::of(&peer).member {
+            match member_of(&peer) {
                 Some(member) => self.state.store.accept_peer(member, (*stream).into(), timed_out),
                 None => tracing::debug!("rejected peer stream: the client is not a member"),
             }
@@ -337,22 +338,20 @@ impl ConnectionAcceptor {
         let (socket, tls) = stream.get_ref();
         let address = self.state.audit_log.as_ref().and_then(|_| socket.peer_addr().ok());
         let is_http2 = tls.alpn_protocol() == Some(b"h2");
-        let cert_identity = CertIdentity::of(&peer);
         let state = self.state.clone();
         let peer = Arc::new(peer);
-        let http2 = self.protocols.http2(&cert_identity);
+        let http2 = self.protocols.http2(&peer);
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(address) = address {
                 request.extensions_mut().insert(PeerAddress(address.ip().to_canonical()));
             }
             let state = state.clone();
             let peer = peer.clone();
-            let cert_identity = cert_identity.clone();
             // With HTTP/2, hyper would send a body even in the response to a HEAD request.
             let omits_body = is_http2 && request.method() == Method::HEAD;
             // The future has several kilobytes, and hyper moves it more than once.
             Box::pin(async move {
-                let response = route(&state, &peer, origin, cert_identity, request).await;
+                let response = route(&state, &peer, origin, request).await;
                 Ok::<_, Infallible>(response.map(|body| if omits_body { ServerBody::empty() } else { body }))
             })
         });
@@ -413,21 +412,9 @@ async fn serve_or_time_out<E>(
     }
 }
 
-/// Node or store member that the client certificate identifies.
-#[derive(Clone, Default)]
-struct CertIdentity {
-    node: Option<NodeName>,
-    member: Option<CallerId>,
-}
-
-// === impl CertIdentity ===
-
-impl CertIdentity {
-    fn of(peer: &ConnectionIdentity) -> CertIdentity {
-        let Some(caller) = peer.caller() else { return CertIdentity::default() };
-        let user = &caller.user;
-        CertIdentity { node: user.node().map(|node| NodeName(node.into())), member: peer_tls::member(user) }
-    }
+/// Returns the member of the store that the client certificate identifies.
+fn member_of(peer: &ConnectionIdentity) -> Option<CallerId> {
+    peer_tls::member(&peer.caller()?.user)
 }
 
 /// Routes gRPC requests of other servers to the store, other gRPC requests to the tunnel, and the rest to the API.
@@ -435,7 +422,6 @@ async fn route(
     state: &Arc<ServerState>,
     peer: &ConnectionIdentity,
     origin: Origin,
-    cert_identity: CertIdentity,
     mut request: Request<Incoming>,
 ) -> Response<ServerBody> {
     if let Some(response) = other_clusters::answer(state, origin, request.uri().path()) {
@@ -455,16 +441,16 @@ async fn route(
     let mut session = None;
     let result = if request.uri().path().starts_with(PEER_PATH) {
         // The store refuses a removed member itself, with the error by which that member learns of its removal.
-        if let (Some(member), Some(Ok(()) | Err(Revocation::ServerRemoved))) = (cert_identity.member, access)
-        {
+        if let (Some(member), Some(Ok(()) | Err(Revocation::ServerRemoved))) = (member_of(peer), access) {
             request.extensions_mut().insert(member);
         }
         state.store.peer_service().call(request).await
     } else {
         // If this server does not know a fresh claim yet, the agent tries again.
-        if let (Some(node), Some(caller), Some(Ok(()))) = (cert_identity.node, peer.caller(), access) {
+        if let (Some(caller), Some(Ok(()))) = (peer.caller(), access)
+            && caller.user.node().is_some()
+        {
             session = state.open_session(&AuthenticatedUser { tolerated: None, ..caller.clone() }, None);
-            request.extensions_mut().insert(node);
             request.extensions_mut().insert(caller.user.clone());
         }
         let service =

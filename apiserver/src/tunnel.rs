@@ -38,10 +38,6 @@ const MAX_FRAME_BYTES: usize = 32 * 1024;
 /// Metadata key of the session id.
 const SESSION_KEY: &str = "orlop-session";
 
-/// Node that the client certificate of a request identifies. The connection sets it, never a header.
-#[derive(Clone, Debug)]
-pub(crate) struct NodeName(pub(crate) Arc<str>);
-
 /// Connected node agents, and sessions that wait for their agent.
 pub struct TunnelRegistry {
     state: Mutex<RegistryState>,
@@ -329,7 +325,7 @@ impl tunnel_server::Tunnel for TunnelService {
         &self,
         request: Request<Streaming<Heartbeat>>,
     ) -> Result<Response<Self::RegisterStream>, Status> {
-        let node = authenticated_node(&request)?;
+        let node = Arc::<str>::from(authenticated_node(&request)?);
         check_version(&request)?;
 
         let mut heartbeats = request.into_inner();
@@ -378,7 +374,7 @@ impl tunnel_server::Tunnel for TunnelService {
 
         let pending = self
             .tunnels
-            .take_pending(id, &node)
+            .take_pending(id, node)
             .ok_or_else(|| Status::not_found(format!("no pending session {id} for node {node:?}")))?;
 
         let (outgoing, stream) = mpsc::channel(SESSION_BUFFER);
@@ -405,11 +401,9 @@ fn not_a_node() -> Status {
     Status::permission_denied("a node's client certificate is required")
 }
 
-fn authenticated_node<T>(request: &Request<T>) -> Result<Arc<str>, Status> {
-    match request.extensions().get::<NodeName>() {
-        Some(NodeName(node)) => Ok(node.clone()),
-        None => Err(not_a_node()),
-    }
+/// Returns the node that the client certificate of a request identifies. The connection sets the user, never a header.
+fn authenticated_node<T>(request: &Request<T>) -> Result<&str, Status> {
+    request.extensions().get::<Arc<User>>().and_then(|user| user.node()).ok_or_else(not_a_node)
 }
 
 fn receiver_stream<T>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> {
