@@ -153,14 +153,9 @@ impl TunnelRegistry {
         // Register the session before the agent is asked, so that its connection finds it.
         let requests = {
             let mut state = self.state.lock();
-            let Some((name, listeners)) = state.listeners.get_key_value(node) else {
-                return Err(SessionOpenError::NoTunnel { node: node.into() });
-            };
-            let Some(newest) = listeners.last() else {
-                return Err(SessionOpenError::NoTunnel { node: node.into() });
-            };
-            let name = name.clone();
-            let requests = newest.requests.clone();
+            let found = state.listeners.get_key_value(node);
+            let newest = found.and_then(|(name, all)| Some((name.clone(), all.last()?.requests.clone())));
+            let (name, requests) = newest.ok_or_else(|| SessionOpenError::NoTunnel { node: node.into() })?;
             state.pending.insert(id, PendingSession { node: name, reply });
             requests
         };
@@ -406,11 +401,8 @@ fn authenticated_node<T>(request: &Request<T>) -> Result<&str, Status> {
     request.extensions().get::<Arc<User>>().and_then(|user| user.node()).ok_or_else(not_a_node)
 }
 
-fn receiver_stream<T>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> {
-    futures::stream::unfold(receiver, |mut receiver| async move {
-        let item = receiver.recv().await?;
-        Some((item, receiver))
-    })
+fn receiver_stream<T>(mut receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> {
+    futures::stream::poll_fn(move |context| receiver.poll_recv(context))
 }
 
 /// Refuses an agent whose version does not work with this server.

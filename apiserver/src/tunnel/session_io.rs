@@ -5,11 +5,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::StreamExt as _;
 use proto::tunnel::{Frame, frame};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::io::StreamReader;
 use tokio_util::sync::PollSender;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::{MAX_FRAME_BYTES, TunnelSession};
 
@@ -18,47 +19,26 @@ use super::{MAX_FRAME_BYTES, TunnelSession};
 impl TunnelSession {
     /// Returns the connection that a session with a `Connect` request carries.
     pub(crate) fn into_pipe(self) -> impl AsyncRead + AsyncWrite + Send + Unpin + 'static {
-        let (sender, receiver) = self.split();
-        tokio::io::join(
-            SessionReader { frames: receiver.0, unread: Bytes::new(), ended: false },
-            SessionWriter { frames: PollSender::new(sender.0), ended: false },
-        )
+        let TunnelSession { mut incoming, outgoing } = self;
+        let chunks = futures::stream::poll_fn(move |context| incoming.poll_next_unpin(context).map(to_chunk));
+        let writer = SessionWriter { frames: PollSender::new(outgoing), ended: false };
+        tokio::io::join(StreamReader::new(chunks.fuse()), writer)
     }
 }
 
-/// Reads bytes from the agent. When this direction ends, the other one can continue.
-struct SessionReader {
-    frames: Streaming<Frame>,
-    unread: Bytes,
-    ended: bool,
-}
-
-// === impl SessionReader ===
-
-impl AsyncRead for SessionReader {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        while self.unread.is_empty() && !self.ended {
-            let frame = match ready!(Pin::new(&mut self.frames).poll_next(context)) {
-                Some(Ok(Frame { frame })) => frame,
-                Some(Err(status)) => return Poll::Ready(Err(io::Error::other(status))),
-                None => return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
-            };
-            match frame {
-                Some(frame::Frame::Data(bytes)) => self.unread = bytes.into(),
-                Some(frame::Frame::End(_)) => self.ended = true,
-                Some(frame::Frame::Error(failure)) => {
-                    return Poll::Ready(Err(io::Error::other(failure.message)));
-                }
-                _ => {}
-            }
-        }
-        let count = self.unread.len().min(buffer.remaining());
-        buffer.put_slice(&self.unread.split_to(count));
-        Poll::Ready(Ok(()))
+/// Returns the bytes of the agent's next frame; `None` if its direction has ended. The other one can then continue.
+fn to_chunk(next: Option<Result<Frame, Status>>) -> Option<io::Result<Bytes>> {
+    let frame = match next {
+        Some(Ok(Frame { frame })) => frame,
+        Some(Err(status)) => return Some(Err(io::Error::other(status))),
+        None => return Some(Err(io::ErrorKind::ConnectionReset.into())),
+    };
+    match frame {
+        Some(frame::Frame::Data(bytes)) => Some(Ok(bytes.into())),
+        Some(frame::Frame::End(_)) => None,
+        Some(frame::Frame::Error(failure)) => Some(Err(io::Error::other(failure.message))),
+        // The reader skips empty chunks.
+        _ => Some(Ok(Bytes::new())),
     }
 }
 
