@@ -414,22 +414,22 @@ fn observe_store(
     let (batches, receiver) = mpsc::unbounded_channel();
     let observer = StoreObserver {
         derived: derived.clone(),
-        state: Mutex::new(IndexState::Pending(Vec::new())),
+        state: Arc::new(Mutex::new(IndexState::Pending(Vec::new()))),
         batches,
     };
-    let observer = Arc::new(observer);
-    let snapshot = store.observe(Box::new(SharedObserver(observer.clone())));
+    let snapshot = store.observe(Box::new(observer.clone()));
     observer.index_first_snapshot(&snapshot);
-    let hub = WatchHub::new(Box::new(StoreHistory(store.clone())), snapshot.revision());
+    let hub = WatchHub::new(Box::new(store.clone()), snapshot.revision());
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().forward_events(receiver)));
     tasks.spawn(hub.clone().follow_leadership(store.leadership(), stop.clone()));
     (derived, hub)
 }
 
 /// Observer of the store. It runs on the store's thread, so it does as little as possible.
+#[derive(Clone)]
 struct StoreObserver {
     derived: Arc<ArcSwap<StateIndexes>>,
-    state: Mutex<IndexState>,
+    state: Arc<Mutex<IndexState>>,
     batches: mpsc::UnboundedSender<HubMessage>,
 }
 
@@ -439,8 +439,6 @@ enum IndexState {
     /// Current indexes.
     Indexed(Box<StateIndexes>),
 }
-
-struct SharedObserver(Arc<StoreObserver>);
 
 // === impl StoreObserver ===
 
@@ -459,40 +457,37 @@ impl StoreObserver {
     }
 }
 
-impl Observer for SharedObserver {
+impl Observer for StoreObserver {
     fn on_apply(&self, events: &[Arc<KvEvent>], _: &Arc<Snapshot>) {
-        let mut state = self.0.state.lock();
+        let mut state = self.state.lock();
         match &mut *state {
             IndexState::Pending(pending) => pending.extend_from_slice(events),
             IndexState::Indexed(derived) => {
                 derived.apply(events.iter().map(|event| &**event));
-                self.0.derived.store(Arc::new(StateIndexes::clone(derived)));
+                self.derived.store(Arc::new(StateIndexes::clone(derived)));
             }
         }
         // An error means that the server has stopped.
-        let _ = self.0.batches.send(HubMessage::Applied(events.to_vec()));
+        let _ = self.batches.send(HubMessage::Applied(events.to_vec()));
     }
 
     fn reset(&self, snapshot: &Arc<Snapshot>) {
         let derived = StateIndexes::build(snapshot);
-        let mut state = self.0.state.lock();
-        self.0.derived.store(Arc::new(derived.clone()));
+        let mut state = self.state.lock();
+        self.derived.store(Arc::new(derived.clone()));
         *state = IndexState::Indexed(Box::new(derived));
         // An error means that the server has stopped.
-        let _ = self.0.batches.send(HubMessage::Replaced(snapshot.revision()));
+        let _ = self.batches.send(HubMessage::Replaced(snapshot.revision()));
     }
 }
 
-/// Event history of the store.
-struct StoreHistory(Store);
-
-impl EventSource for StoreHistory {
+impl EventSource for Store {
     fn events_after(
         &self,
         revision: u64,
         wanted: &dyn Fn(&[u8]) -> bool,
     ) -> Result<EventsSince, HistoryExpired> {
-        self.0.matching_events_since(revision, wanted).map_err(|_| HistoryExpired)
+        self.matching_events_since(revision, wanted).map_err(|_| HistoryExpired)
     }
 }
 

@@ -10,15 +10,11 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// All unauthenticated connections.
 #[derive(Clone)]
-pub(crate) struct UnauthenticatedConnections(Arc<SharedConnectionList>);
-
-struct SharedConnectionList {
-    limit: usize,
-    list: Mutex<ConnectionList>,
-}
+pub(crate) struct UnauthenticatedConnections(Arc<Mutex<ConnectionList>>);
 
 #[derive(Default)]
 struct ConnectionList {
+    limit: usize,
     next_id: u64,
     /// Connections in the order of their arrival.
     connections: BTreeMap<u64, CancellationToken>,
@@ -36,20 +32,21 @@ pub(crate) struct UnauthenticatedConnection {
 impl UnauthenticatedConnections {
     /// Creates a list for at most `limit` connections.
     pub(crate) fn new(limit: usize) -> UnauthenticatedConnections {
-        UnauthenticatedConnections(Arc::new(SharedConnectionList { limit, list: Mutex::default() }))
+        UnauthenticatedConnections(Arc::new(Mutex::new(ConnectionList {
+            limit,
+            ..ConnectionList::default()
+        })))
     }
 
     /// Adds a connection to the list. If the list is full, the oldest connection is evicted.
     pub(crate) fn add(&self) -> UnauthenticatedConnection {
         let eviction = CancellationToken::new();
         let (id, oldest) = {
-            let mut list = self.0.list.lock();
+            let mut list = self.0.lock();
             let id = list.next_id;
             list.next_id += 1;
-            let oldest = match list.connections.len() >= self.0.limit {
-                true => list.connections.pop_first(),
-                false => None,
-            };
+            let is_full = list.connections.len() >= list.limit;
+            let oldest = if is_full { list.connections.pop_first() } else { None };
             list.connections.insert(id, eviction.clone());
             (id, oldest)
         };
@@ -65,7 +62,7 @@ impl UnauthenticatedConnections {
 impl UnauthenticatedConnection {
     /// Removes the connection from the list, because the client has authenticated.
     pub(crate) fn mark_authenticated(&self) {
-        self.all.0.list.lock().connections.remove(&self.id);
+        self.all.0.lock().connections.remove(&self.id);
     }
 
     /// Completes when the connection must be closed. Never completes after the client has authenticated.
@@ -94,6 +91,6 @@ mod tests {
         assert_eq!(connections.iter().map(is_evicted).collect::<Vec<_>>(), [true, true, false, false]);
         assert!(!is_evicted(&authenticated));
         drop(connections);
-        assert!(all.0.list.lock().connections.is_empty());
+        assert!(all.0.lock().connections.is_empty());
     }
 }
