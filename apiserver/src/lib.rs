@@ -51,7 +51,6 @@ mod unauthenticated;
 mod upgrades;
 mod wakeup;
 mod watch_hub;
-mod watch_response;
 mod webhook_client;
 mod worker_pool;
 

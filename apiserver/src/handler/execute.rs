@@ -30,7 +30,7 @@ use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::streams::aggregated;
 use crate::watch_hub::WatchError;
 use crate::worker_pool::{Aborted, UserKey};
-use crate::{admin_handlers, health, openapi, streams, watch_response};
+use crate::{admin_handlers, health, openapi, streams};
 
 /// How long a read waits until this member has applied the requested revision.
 const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -260,7 +260,9 @@ impl ServerState {
             .with_workers(self.workers.clone(), caller.limit.clone())
             .with_start_permit(attempt.expensive.take())
             .with_stop(self.stop.child_token().cancelled_owned());
-        Ok(Some(watch_response::respond(watcher, guard)))
+        let head = watch_response(watcher.content_type(), Bytes::new());
+        // The watch counts as a long-running request until its body is dropped.
+        Ok(Some(head.map(|_| ServerBody::guarded_stream(watcher, guard))))
     }
 
     /// Deletes a collection in batches.
@@ -530,10 +532,15 @@ fn is_server_endpoint(info: &RequestInfo) -> bool {
     !info.is_resource && (is_metrics || openapi::is_openapi(path) || admin_handlers::is_admin_path(path))
 }
 
+/// Returns a response with these lines of a watch.
+fn watch_response(content_type: &'static str, lines: Bytes) -> Response<ServerBody> {
+    CoreResponse { content_type, ..CoreResponse::text(StatusCode::OK, lines) }.into_http()
+}
+
 /// Returns the response for a watch that cannot start.
 fn watch_error(error: WatchError) -> Response<ServerBody> {
     match error {
-        WatchError::Expired { content_type, line } => watch_response::expired(content_type, line),
+        WatchError::Expired { content_type, line } => watch_response(content_type, line),
         WatchError::NoLeader => ApiError::from(Status::unavailable(error.to_string())).into_http(),
     }
 }
