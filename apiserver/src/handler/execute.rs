@@ -468,39 +468,28 @@ impl ServerState {
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Result<Arc<Snapshot>, ApiError> {
-        let result = match consistency {
+        let (result, revision) = match consistency {
             Consistency::Any => return Ok(self.store.snapshot()),
-            Consistency::Latest => self.store.linearizable_snapshot().await,
-            Consistency::NotOlderThan(revision) => {
-                self.store.wait_for_revision(revision, REVISION_TIMEOUT).await
-            }
-            Consistency::Exact(revision) => {
-                match self.store.wait_for_revision(revision, REVISION_TIMEOUT).await {
-                    Ok(current) => {
-                        // Rebuilding an old state can take long.
-                        let store = self.store.clone();
-                        let rebuild = move || store.snapshot_at(revision);
-                        let rebuilt = if current.revision() == revision {
-                            Ok(rebuild())
-                        } else {
-                            self.workers.run(caller.limit.user_key(), rebuild).await
-                        };
-                        return rebuilt
-                            .map_err(|Aborted| errors::stopping())?
-                            .map_err(|_| continue_token::expired(&request.info.options.continue_token));
-                    }
-                    Err(error) => Err(error),
-                }
+            Consistency::Latest => (self.store.linearizable_snapshot().await, 0),
+            Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => {
+                (self.store.wait_for_revision(revision, REVISION_TIMEOUT).await, revision)
             }
         };
+        let current =
+            result.map_err(|error| read_failure(&error, self.store.snapshot().revision(), revision))?;
+        if !matches!(consistency, Consistency::Exact(_)) {
+            return Ok(current);
+        }
 
-        result.map_err(|error| {
-            let requested = match consistency {
-                Consistency::NotOlderThan(revision) | Consistency::Exact(revision) => revision,
-                _ => 0,
-            };
-            read_failure(&error, self.store.snapshot().revision(), requested)
-        })
+        // Rebuilding an old state can take long.
+        let store = self.store.clone();
+        let rebuild = move || store.snapshot_at(revision);
+        let rebuilt = if current.revision() == revision {
+            rebuild()
+        } else {
+            self.workers.run(caller.limit.user_key(), rebuild).await.map_err(|Aborted| errors::stopping())?
+        };
+        rebuilt.map_err(|_| continue_token::expired(&request.info.options.continue_token))
     }
 }
 
