@@ -41,7 +41,8 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub(crate) struct WatchStream {
     subscription: Subscription,
     plan: Arc<WatchPlan>,
-    state: StreamState,
+    /// Whether `lines` has the last lines.
+    is_ending: bool,
     /// Lines that are ready to be sent.
     lines: VecDeque<Bytes>,
     /// Existing objects that have not been encoded yet.
@@ -81,15 +82,6 @@ struct PendingConversion {
     converted: BoxFuture<'static, Result<ConvertedObjects, Response>>,
 }
 
-/// State of a watch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum StreamState {
-    /// Sending events.
-    Following,
-    /// Sending the last lines.
-    Ending,
-}
-
 // === impl WatchStream ===
 
 impl WatchStream {
@@ -101,7 +93,7 @@ impl WatchStream {
         WatchStream {
             subscription,
             plan: Arc::new(plan),
-            state: StreamState::Following,
+            is_ending: false,
             lines: VecDeque::new(),
             initial,
             backlog: history.events.into_iter(),
@@ -162,7 +154,7 @@ impl WatchStream {
             if let Some(chunk) = next_chunk(&mut self.lines) {
                 return Poll::Ready(Some(chunk));
             }
-            if self.state == StreamState::Ending {
+            if self.is_ending {
                 return Poll::Ready(None);
             }
             if self.converting.is_some() {
@@ -173,7 +165,7 @@ impl WatchStream {
                 match ready!(encoding.as_mut().poll(context)) {
                     Ok(lines) => self.lines.extend(lines),
                     // The server is stopping.
-                    Err(Aborted) => self.state = StreamState::Ending,
+                    Err(Aborted) => self.is_ending = true,
                 }
                 self.encoding = None;
                 continue;
@@ -198,7 +190,7 @@ impl WatchStream {
                 },
                 // The hub may be behind the history.
                 QueueItem::Closed(revision) => self.finish(revision.max(self.history_revision)),
-                QueueItem::Overflowed => self.state = StreamState::Ending,
+                QueueItem::Overflowed => self.is_ending = true,
                 QueueItem::Empty => ready!(self.poll_timers(revision, context)),
             }
         }
@@ -245,18 +237,17 @@ impl WatchStream {
     }
 
     fn push_batch(&mut self, batch: &EventBatch) {
+        let history_revision = self.history_revision;
+        let new = batch.events.iter().filter(|shared| shared.event.revision > history_revision);
         if self.converter.is_some() {
-            let new = batch.events.iter().filter(|shared| shared.event.revision > self.history_revision);
-            let events = new.map(|shared| shared.event.clone()).collect();
-            return self.push_events(events);
+            return self.push_events(new.map(|shared| shared.event.clone()).collect());
         }
+
         let encoding = self.plan.common();
         if encoding.is_none() && batch.bytes > MAX_INLINE_BYTES {
-            let new = batch.events.iter().filter(|shared| shared.event.revision > self.history_revision);
-            let events = new.map(|shared| shared.event.clone()).collect();
-            return self.encode(events, batch.bytes);
+            return self.encode(new.map(|shared| shared.event.clone()).collect(), batch.bytes);
         }
-        for shared in batch.events.iter().filter(|shared| shared.event.revision > self.history_revision) {
+        for shared in new {
             self.lines.extend(line(&self.plan, shared, encoding));
         }
     }
@@ -283,7 +274,7 @@ impl WatchStream {
 
     /// Ends the watch. All events up to `revision` have been sent.
     fn finish(&mut self, revision: u64) {
-        self.state = StreamState::Ending;
+        self.is_ending = true;
         if self.plan.bookmarks {
             self.lines.push_back(self.plan.bookmark(revision));
         }
@@ -304,7 +295,7 @@ impl WatchStream {
     /// Waits for the conversion. The watch ends if it fails, because later events would hide the missing ones.
     fn poll_converted(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.stop.as_mut().is_some_and(|stop| stop.as_mut().poll(context).is_ready()) {
-            self.state = StreamState::Ending;
+            self.is_ending = true;
             self.converting = None;
             return Poll::Ready(());
         }
@@ -322,7 +313,7 @@ impl WatchStream {
             }
             Err(error) => {
                 self.lines.push_back(self.plan.failed(&error));
-                self.state = StreamState::Ending;
+                self.is_ending = true;
             }
         }
         Poll::Ready(())
