@@ -41,12 +41,7 @@ struct Check {
 /// Runs the checks until the server stops.
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut tasks: HashMap<String, (Check, AbortOnDropHandle<()>)> = HashMap::new();
-    loop {
-        tokio::select! {
-            () = state.stop.cancelled() => return,
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
-
+    while state.stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         // Dropping a task aborts it: a server that is not the leader keeps none.
         let mut previous = std::mem::take(&mut tasks);
         if !state.store.leadership().borrow().leads() {

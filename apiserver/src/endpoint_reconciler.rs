@@ -30,11 +30,7 @@ pub(crate) async fn run(state: Arc<ServerState>) {
     let leadership = state.store.leadership();
     let mut missed: BTreeMap<u64, u32> = BTreeMap::new();
     let mut has_warned = false;
-    loop {
-        tokio::select! {
-            () = state.stop.cancelled() => return,
-            () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
-        }
+    while state.stop.run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL)).await.is_some() {
         let leads = leadership.borrow().leads();
         if !leads {
             missed.clear();

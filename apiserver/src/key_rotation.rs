@@ -60,11 +60,7 @@ enum StepError {
 /// Reconciles until the server stops.
 pub(crate) async fn run(state: Arc<ServerState>) {
     let mut progress = RotationState::default();
-    loop {
-        tokio::select! {
-            () = state.stop.cancelled() => return,
-            () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
-        }
+    while state.stop.run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL)).await.is_some() {
         reconcile(&state, &mut progress).await;
     }
 }
@@ -183,8 +179,7 @@ pub(crate) async fn start_rotation(
 ) -> Result<(), ApiError> {
     let internal = |error: &dyn std::error::Error| errors::internal(&error.to_string());
     for _ in 0..MAX_ATTEMPTS {
-        let snapshot = state.store.linearizable_snapshot().await;
-        let snapshot = snapshot.map_err(|error| Status::unavailable(error.to_string()))?;
+        let snapshot = state.latest().await?;
         let (condition, mut keyring) = match Keyring::read(&snapshot) {
             Some((revision, keyring)) => (Condition::Revision(revision), keyring),
             None => (Condition::Absent, state.ca.keyring()),

@@ -111,10 +111,7 @@ impl OidcAuthenticator {
                 tokio::time::sleep(pause).await;
             }
         });
-        tokio::select! {
-            _ = futures::future::join_all(each) => {}
-            () = stop.cancelled() => {}
-        }
+        stop.run_until_cancelled(futures::future::join_all(each)).await;
     }
 }
 
