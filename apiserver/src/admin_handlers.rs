@@ -76,8 +76,9 @@ impl ServerState {
     /// Streams a backup of the latest state. It is encoded while it is sent, with one chunk in memory at a time.
     async fn backup(&self, request: &ParsedRequest) -> Result<ServerBody, ApiError> {
         let options: BackupRequest = parse_body(request)?;
-        let key =
-            hex_key(&options.key).ok_or_else(|| errors::bad_request("key: must be 64 hexadecimal digits"))?;
+        let mut key = [0; 32];
+        hex::decode_to_slice(&options.key, &mut key)
+            .map_err(|_| errors::bad_request("key: must be 64 hexadecimal digits"))?;
         let format = options.format.unwrap_or(backup::FORMAT);
         if !(backup::OLDEST_FORMAT..=backup::FORMAT).contains(&format) {
             let message = format!("format: must be between {} and {}", backup::OLDEST_FORMAT, backup::FORMAT);
@@ -385,18 +386,6 @@ fn success() -> CoreResponse {
         StatusCode::OK,
         &json!({"kind": "Status", "apiVersion": "v1", "status": "Success"}),
     )
-}
-
-/// Parses a key of 64 hexadecimal digits.
-fn hex_key(text: &str) -> Option<[u8; 32]> {
-    let mut key = [0; 32];
-    if text.len() != 64 || !text.is_ascii() {
-        return None;
-    }
-    for (index, byte) in key.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(text.get(index * 2..index * 2 + 2)?, 16).ok()?;
-    }
-    Some(key)
 }
 
 /// Returns a member as the API shows it.

@@ -24,7 +24,7 @@ pub(crate) fn certified_key(certificate: &CertificateDer<'_>) -> Option<Certifie
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let validity = parsed.validity();
     Some(CertifiedKey {
-        key: Sha256::digest(parsed.public_key().raw).iter().map(|byte| format!("{byte:02x}")).collect(),
+        key: hex::encode(Sha256::digest(parsed.public_key().raw)),
         not_before: Timestamp::from_second(validity.not_before.timestamp()).ok()?,
         not_after: Timestamp::from_second(validity.not_after.timestamp()).unwrap_or(Timestamp::MAX),
     })
