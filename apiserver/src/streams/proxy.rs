@@ -2,6 +2,7 @@
 //! connection, which is never reused.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use api::status::Status;
@@ -14,9 +15,12 @@ use hyper::body::{Body as HttpBody, Frame, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use proto::tunnel::{Connect, KubeletApi, session_request};
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::cert_verifier;
 use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::{BodyError, ServerBody};
@@ -24,7 +28,6 @@ use crate::server_state::ServerState;
 use crate::sessions::{self, Session};
 
 mod page;
-mod tls;
 
 /// Upgrade that a client requests.
 pub(super) struct RequestedUpgrade {
@@ -140,10 +143,15 @@ async fn forward(
                 session_request::Request::Connect(Connect { address: ip.to_string(), port: (*port).into() });
             let dialed = state.tunnels.open(node, dial).await;
             let session = dialed.map_err(|error| format!("dial tcp {ip}:{port}: {error}"))?;
-            match tls {
-                true => send(state, tls::connect(session.into_pipe(), *ip).await?, request).await,
-                false => send(state, session.into_pipe(), request).await,
+            if !*tls {
+                return send(state, session.into_pipe(), request).await;
             }
+
+            // The certificate is not verified. The node's tunnel and the pod's address identify the backend, and most
+            // backends have self-signed certificates.
+            let connector = TlsConnector::from(Arc::new(cert_verifier::for_any_certificate()?));
+            let stream = connector.connect(ServerName::IpAddress((*ip).into()), session.into_pipe()).await?;
+            send(state, stream, request).await
         }
     }
 }
