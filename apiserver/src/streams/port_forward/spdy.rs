@@ -136,18 +136,15 @@ impl ForwardStreams {
             return Ok(());
         };
         let StreamHeaders { kind, port, request_id } = headers;
-        let other = match self.unpaired.remove(&request_id) {
-            Some(unpaired) if unpaired.kind == kind => {
-                // The connection already has a stream of this type.
-                self.unpaired.insert(request_id, unpaired);
-                self.send_frame(frames::reset(stream, frames::REFUSED)).await;
-                return Ok(());
-            }
-            other => other,
-        };
+        if self.unpaired.get(&request_id).is_some_and(|unpaired| unpaired.kind == kind) {
+            // The connection already has a stream of this type.
+            self.send_frame(frames::reset(stream, frames::REFUSED)).await;
+            return Ok(());
+        }
+
         let reply = self.writer.reply(stream).ok_or(SpdyError::Headers)?;
         self.send_frame(reply).await;
-        let Some(other) = other else {
+        let Some(other) = self.unpaired.remove(&request_id) else {
             self.unpaired.insert(request_id, UnpairedStream { kind, stream, opened_at: Instant::now() });
             return Ok(());
         };
@@ -171,14 +168,9 @@ impl ForwardStreams {
     async fn remove_stale(&mut self) {
         while self.connections.try_join_next().is_some() {}
         self.inputs.retain(|_, sender| !sender.is_closed());
-        let expired: Vec<(String, u32)> = self
-            .unpaired
-            .iter()
-            .filter(|(_, unpaired)| unpaired.opened_at.elapsed() > PAIR_TIMEOUT)
-            .map(|(request_id, unpaired)| (request_id.clone(), unpaired.stream))
-            .collect();
-        for (request_id, stream) in expired {
-            self.unpaired.remove(&request_id);
+        let expired = self.unpaired.extract_if(|_, unpaired| unpaired.opened_at.elapsed() > PAIR_TIMEOUT);
+        let expired: Vec<u32> = expired.map(|(_, unpaired)| unpaired.stream).collect();
+        for stream in expired {
             self.send_frame(frames::reset(stream, frames::REFUSED)).await;
         }
     }
