@@ -226,9 +226,8 @@ impl ConnectionAcceptor {
         unauthenticated: UnauthenticatedConnection,
     ) -> Option<ConnectionIdentity> {
         let parsed =
-            certificates.first().and_then(|it| Some((tls::certificate_subject(it)?, certified_key(it)?)));
-        let Some((subject, key)) = parsed else { return Some(ConnectionIdentity::Unknown(unauthenticated)) };
-        let user = subject.into_user();
+            certificates.first().and_then(|it| Some((tls::certificate_user(it)?, certified_key(it)?)));
+        let Some((user, key)) = parsed else { return Some(ConnectionIdentity::Unknown(unauthenticated)) };
         // The handshake of a resumed session does not verify the certificate.
         if !tls::has_joined(&user) && !key.is_valid_at(Timestamp::now()) {
             return None;

@@ -15,7 +15,7 @@ use crate::{peer_tls, tls};
 
 /// Returns the origin of the client with this verified certificate. Users work with each cluster of their CA.
 pub(crate) fn origin(ca: &CertificateAuthority, certificate: &CertificateDer<'_>) -> Origin {
-    let user = tls::certificate_subject(certificate).map(tls::CertSubject::into_user);
+    let user = tls::certificate_user(certificate);
     let host = user.filter(|user| tls::has_joined(user) || peer_tls::member(user).is_some());
     let Some(host) = host else { return Origin::Own };
 

@@ -23,15 +23,6 @@ use crate::pki::{CertificateAuthority, PkiError};
 /// Attribute of a certificate's subject with the UID of the user, as in Kubernetes.
 const X509_UID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
 
-/// Subject of a client certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CertSubject {
-    pub(crate) name: String,
-    /// UID of the user. Empty if the certificate has none.
-    pub(crate) uid: String,
-    pub(crate) groups: Vec<String>,
-}
-
 /// TLS configuration of the server. It can change while the server runs; each handshake uses the current one.
 pub(crate) struct TlsConfig {
     ca: Arc<CertificateAuthority>,
@@ -81,13 +72,13 @@ pub enum TlsError {
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
 
-/// Returns the user name (CN), UID and groups (O) of a client certificate; `None` if it has no user name, or more than
-/// one UID.
-pub(crate) fn certificate_subject(cert: &CertificateDer<'_>) -> Option<CertSubject> {
+/// Returns the user with the name (CN), UID and groups (O) of a client certificate; `None` if it has no user name, or
+/// more than one UID.
+pub(crate) fn certificate_user(cert: &CertificateDer<'_>) -> Option<User> {
     // Error ignored: an invalid certificate authenticates nobody.
     let (_, parsed) = x509_parser::parse_x509_certificate(cert).ok()?;
     let subject = parsed.subject();
-    let name = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
+    let name = subject.iter_common_name().next()?.as_str().ok()?;
     if name.is_empty() {
         return None;
     }
@@ -96,25 +87,16 @@ pub(crate) fn certificate_subject(cert: &CertificateDer<'_>) -> Option<CertSubje
     if uids.next().is_some() {
         return None;
     }
-    let groups = subject
+    let groups: Vec<String> = subject
         .iter_organization()
         .filter_map(|organization| organization.as_str().ok().map(str::to_owned))
         .collect();
-    Some(CertSubject { name, uid, groups })
+    Some(User { uid, ..User::from_certificate(name, &groups) })
 }
 
 /// Whether the user is a node that has joined with a token. Only such a node can renew an expired certificate.
 pub(crate) fn has_joined(user: &User) -> bool {
     user.node().is_some() && !user.uid.is_empty()
-}
-
-// === impl CertSubject ===
-
-impl CertSubject {
-    /// Returns the user that the certificate identifies.
-    pub(crate) fn into_user(self) -> User {
-        User { uid: self.uid, ..User::from_certificate(&self.name, &self.groups) }
-    }
 }
 
 // === impl ClientChain ===
@@ -218,9 +200,8 @@ impl ActiveTls {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
             .allow_unauthenticated()
             .build()?;
-        let is_renewable: fn(&CertificateDer<'_>) -> bool = |certificate| {
-            certificate_subject(certificate).is_some_and(|subject| has_joined(&subject.into_user()))
-        };
+        let is_renewable: fn(&CertificateDer<'_>) -> bool =
+            |certificate| certificate_user(certificate).is_some_and(|user| has_joined(&user));
         let verifier: Arc<dyn ClientCertVerifier> =
             Arc::new(RenewableCertVerifier { inner: verifier, is_renewable });
         let issued = ca.issue_server(names)?;

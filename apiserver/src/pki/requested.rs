@@ -179,8 +179,8 @@ mod tests {
             assert_eq!(validity(&issued).unwrap().1, validity(ca.ca_pem()).unwrap().1);
             let der = CertificateDer::from(pem::parse(issued).unwrap().into_contents());
             assert_eq!(verifier.verify_client_cert(&der, &[], UnixTime::now()).is_ok(), is_accepted);
-            let subject = crate::tls::certificate_subject(&der).unwrap();
-            assert_eq!((&*subject.name, &*subject.groups.join(" ")), ("jane", "a b c"));
+            let subject = crate::tls::certificate_user(&der).unwrap();
+            assert_eq!((&*subject.name, &*subject.groups.join(" ")), ("jane", "a b c system:authenticated"));
         }
     }
 

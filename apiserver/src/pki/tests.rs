@@ -189,8 +189,9 @@ fn only_the_key_of_a_signing_request_is_used() {
     let ada = Subject { user: "ada", uid: Some("a-1"), group: Some("crew") };
     let pem = ca.sign_client(&request, &ada, COMPONENT_LIFETIME).expect("signed");
     let certificate = parse_cert(Path::new("signed"), &pem).expect("PEM");
-    let subject = crate::tls::certificate_subject(&certificate).expect("parsed");
-    assert_eq!((&*subject.name, &*subject.uid, subject.groups), ("ada", "a-1", vec!["crew".to_owned()]));
+    let subject = crate::tls::certificate_user(&certificate).expect("parsed");
+    assert_eq!((&*subject.name, &*subject.uid), ("ada", "a-1"));
+    assert_eq!(subject.groups, ["crew", "system:authenticated"]);
     let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).expect("parsed");
     assert!(!parsed.is_ca());
     assert!(check_pair(Path::new("signed"), &certificate, &key).is_ok());
@@ -202,9 +203,9 @@ fn client_certificate_contains_user_and_group() {
     let dir = tempfile::tempdir().expect("temporary folder");
     let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
     let issued = ca.issue_client("ada", Some("crew"), ADMIN_LIFETIME).expect("issued");
-    let user = crate::tls::certificate_subject(&issued.cert_der).expect("parsed");
+    let user = crate::tls::certificate_user(&issued.cert_der).expect("parsed");
     assert_eq!((&*user.name, &*user.uid), ("ada", ""));
-    assert_eq!(user.groups, ["crew"]);
+    assert_eq!(user.groups, ["crew", "system:authenticated"]);
 }
 
 #[test]
