@@ -1,24 +1,16 @@
-//! Writes kubeconfig files.
-
-use std::path::Path;
+//! Text of kubeconfig files.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use zeroize::Zeroizing;
 
-use super::{IssuedCert, PkiError, write_private};
+use super::IssuedCert;
 
 /// Returns a kubeconfig with one cluster, one user and one context. Certificates and the key are embedded.
-pub fn render(
-    cluster: &str,
-    user: &str,
-    server: &str,
-    ca_pem: &str,
-    identity: &IssuedCert,
-) -> Zeroizing<String> {
+pub fn render(user: &str, server: &str, ca_pem: &str, identity: &IssuedCert) -> Zeroizing<String> {
     let ca = BASE64_STANDARD.encode(ca_pem);
     let cert = BASE64_STANDARD.encode(&identity.cert_pem);
     let key = Zeroizing::new(BASE64_STANDARD.encode(identity.key_pem.as_bytes()));
-    let cluster = quoted(cluster);
+    let cluster = quoted("orlop");
     let user = quoted(user);
     let server = quoted(server);
     Zeroizing::new(format!(
@@ -43,18 +35,6 @@ pub fn render(
          \x20   client-key-data: {}\n",
         key.as_str(),
     ))
-}
-
-/// Writes a kubeconfig that only its owner can read.
-pub fn write(
-    path: &Path,
-    cluster: &str,
-    user: &str,
-    server: &str,
-    ca_pem: &str,
-    identity: &IssuedCert,
-) -> Result<(), PkiError> {
-    write_private(path, render(cluster, user, server, ca_pem, identity).as_bytes())
 }
 
 /// Returns a YAML string in double quotes. JSON strings are valid YAML.

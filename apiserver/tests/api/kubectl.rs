@@ -5,7 +5,7 @@ use std::{
     process::{Output, Stdio},
 };
 
-use apiserver::pki::kubeconfig;
+use apiserver::pki::{kubeconfig, write_private};
 use serde_json::json;
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
@@ -27,8 +27,8 @@ impl<'a> Kubectl<'a> {
     fn new(program: PathBuf, cluster: &'a Cluster) -> Self {
         let server = format!("https://{}", cluster.address());
         let path = cluster.dir.path().join("kubeconfig");
-        kubeconfig::write(&path, "orlop", "admin", &server, &cluster.ca.ca_pem(), &cluster.admin())
-            .expect("a kubeconfig");
+        let text = kubeconfig::render("admin", &server, &cluster.ca.ca_pem(), &cluster.admin());
+        write_private(&path, text.as_bytes()).expect("a kubeconfig");
         Kubectl { program, cluster }
     }
 

@@ -313,7 +313,8 @@ pub fn store_keys(ca: &CertificateAuthority) -> Vec<EncryptionKey> {
 /// When the certificate cannot be issued, or the file cannot be written.
 pub fn write_kubeconfig(layout: &DataDir, url: &str, ca: &CertificateAuthority) -> Result<()> {
     let certificate = ca.issue_administrator(ADMINISTRATOR)?;
-    Ok(kubeconfig::write(&layout.kubeconfig(), "orlop", ADMINISTRATOR, url, &ca.ca_pem(), &certificate)?)
+    let text = kubeconfig::render(ADMINISTRATOR, url, &ca.ca_pem(), &certificate);
+    Ok(write_private(&layout.kubeconfig(), text.as_bytes())?)
 }
 
 /// Rewrites the administrator's kubeconfig daily, after a large step of the clock, and whenever the CA bundle changes.

@@ -56,7 +56,7 @@ fn create(arguments: &KubeconfigArgs) -> Result<()> {
     };
     let certificate =
         ca.issue_client(&arguments.client_name, arguments.org.as_deref(), arguments.validity_period)?;
-    let text = kubeconfig::render("orlop", &arguments.client_name, &server, &ca.ca_pem(), &certificate);
+    let text = kubeconfig::render(&arguments.client_name, &server, &ca.ca_pem(), &certificate);
     let mut output = std::io::stdout().lock();
     output.write_all(text.as_bytes()).context("writing the kubeconfig")?;
     output.flush().context("writing the kubeconfig")
