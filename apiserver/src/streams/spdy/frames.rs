@@ -275,24 +275,22 @@ pub(in crate::streams) fn fin(stream: u32) -> Bytes {
 
 /// Returns the frame that rejects a stream.
 pub(in crate::streams) fn reset(stream: u32, status: u32) -> Bytes {
-    let mut out = control(RST_STREAM, 8);
-    out.put_u32(stream);
-    out.put_u32(status);
-    out.freeze()
+    control_with_words(RST_STREAM, &[stream, status])
 }
 
 /// Returns the response to a ping.
 pub(in crate::streams) fn pong(id: u32) -> Bytes {
-    let mut out = control(PING, 4);
-    out.put_u32(id);
-    out.freeze()
+    control_with_words(PING, &[id])
 }
 
 /// Returns the frame that ends the connection.
 pub(in crate::streams) fn goaway(last: u32) -> Bytes {
-    let mut out = control(GOAWAY, 8);
-    out.put_u32(last);
-    out.put_u32(0);
+    control_with_words(GOAWAY, &[last, 0])
+}
+
+fn control_with_words(kind: u16, words: &[u32]) -> Bytes {
+    let mut out = control(kind, size_of_val(words));
+    words.iter().for_each(|word| out.put_u32(*word));
     out.freeze()
 }
 
