@@ -38,10 +38,6 @@ const MAX_FRAME_BYTES: usize = 32 * 1024;
 /// Metadata key of the session id.
 const SESSION_KEY: &str = "orlop-session";
 
-/// Node that the client certificate of a request identifies. The connection sets it, never a header.
-#[derive(Clone, Debug)]
-pub(crate) struct NodeName(pub(crate) Arc<str>);
-
 /// Connected node agents, and sessions that wait for their agent.
 pub struct TunnelRegistry {
     state: Mutex<RegistryState>,
@@ -157,14 +153,9 @@ impl TunnelRegistry {
         // Register the session before the agent is asked, so that its connection finds it.
         let requests = {
             let mut state = self.state.lock();
-            let Some((name, listeners)) = state.listeners.get_key_value(node) else {
-                return Err(SessionOpenError::NoTunnel { node: node.into() });
-            };
-            let Some(newest) = listeners.last() else {
-                return Err(SessionOpenError::NoTunnel { node: node.into() });
-            };
-            let name = name.clone();
-            let requests = newest.requests.clone();
+            let found = state.listeners.get_key_value(node);
+            let newest = found.and_then(|(name, all)| Some((name.clone(), all.last()?.requests.clone())));
+            let (name, requests) = newest.ok_or_else(|| SessionOpenError::NoTunnel { node: node.into() })?;
             state.pending.insert(id, PendingSession { node: name, reply });
             requests
         };
@@ -329,7 +320,7 @@ impl tunnel_server::Tunnel for TunnelService {
         &self,
         request: Request<Streaming<Heartbeat>>,
     ) -> Result<Response<Self::RegisterStream>, Status> {
-        let node = authenticated_node(&request)?;
+        let node = Arc::<str>::from(authenticated_node(&request)?);
         check_version(&request)?;
 
         let mut heartbeats = request.into_inner();
@@ -378,7 +369,7 @@ impl tunnel_server::Tunnel for TunnelService {
 
         let pending = self
             .tunnels
-            .take_pending(id, &node)
+            .take_pending(id, node)
             .ok_or_else(|| Status::not_found(format!("no pending session {id} for node {node:?}")))?;
 
         let (outgoing, stream) = mpsc::channel(SESSION_BUFFER);
@@ -405,18 +396,13 @@ fn not_a_node() -> Status {
     Status::permission_denied("a node's client certificate is required")
 }
 
-fn authenticated_node<T>(request: &Request<T>) -> Result<Arc<str>, Status> {
-    match request.extensions().get::<NodeName>() {
-        Some(NodeName(node)) => Ok(node.clone()),
-        None => Err(not_a_node()),
-    }
+/// Returns the node that the client certificate of a request identifies. The connection sets the user, never a header.
+fn authenticated_node<T>(request: &Request<T>) -> Result<&str, Status> {
+    request.extensions().get::<Arc<User>>().and_then(|user| user.node()).ok_or_else(not_a_node)
 }
 
-fn receiver_stream<T>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> {
-    futures::stream::unfold(receiver, |mut receiver| async move {
-        let item = receiver.recv().await?;
-        Some((item, receiver))
-    })
+fn receiver_stream<T>(mut receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> {
+    futures::stream::poll_fn(move |context| receiver.poll_recv(context))
 }
 
 /// Refuses an agent whose version does not work with this server.
