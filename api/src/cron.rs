@@ -20,43 +20,8 @@ enum Rule {
 
 /// Error of an invalid cron schedule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CronError {
-    /// The schedule does not have five fields.
-    #[error("expected exactly 5 fields, found {count}: [{fields}]")]
-    Fields {
-        /// Number of fields.
-        count: usize,
-        /// The fields, separated by spaces.
-        fields: String,
-    },
-    /// Unknown descriptor, such as `@noon`.
-    #[error("unrecognized descriptor: {0}")]
-    Descriptor(String),
-    /// Invalid interval of `@every`.
-    #[error("failed to parse duration @every {0}: time: invalid duration {0:?}")]
-    Duration(String),
-    /// Part of a field that is not a number.
-    #[error("failed to parse int from {0}: strconv.Atoi: parsing {0:?}: invalid syntax")]
-    Number(String),
-    /// Number below the minimum of the field.
-    #[error("beginning of range ({0}) below minimum ({1}): {2}")]
-    Below(u32, u32, String),
-    /// Number above the maximum of the field.
-    #[error("end of range ({0}) above maximum ({1}): {2}")]
-    Above(u32, u32, String),
-    /// Range whose start is greater than its end.
-    #[error("beginning of range ({0}) beyond end of range ({1}): {2}")]
-    Reversed(u32, u32, String),
-    /// Range with step 0.
-    #[error("step of range should be a positive number: {0}")]
-    Step(String),
-    /// Range with more than one hyphen.
-    #[error("too many hyphens: {0}")]
-    Hyphens(String),
-    /// Range with more than one step.
-    #[error("too many slashes: {0}")]
-    Slashes(String),
-}
+#[error("{0}")]
+pub struct CronError(String);
 
 /// Valid values of one field.
 struct Bounds {
@@ -96,8 +61,9 @@ impl Schedule {
     /// Parses a schedule.
     pub fn parse(schedule: &str) -> Result<Self, CronError> {
         if let Some(text) = schedule.strip_prefix("@every ") {
-            let interval = units_core::parse_signed_duration(text)
-                .ok_or_else(|| CronError::Duration(text.to_owned()))?;
+            let interval = units_core::parse_signed_duration(text).ok_or_else(|| {
+                CronError(format!("failed to parse duration @every {text}: time: invalid duration {text:?}"))
+            })?;
             return Ok(Self(Rule::Every(interval.as_secs().max(1))));
         }
         let schedule = match schedule {
@@ -106,12 +72,18 @@ impl Schedule {
             "@weekly" => "0 0 * * 0",
             "@daily" | "@midnight" => "0 0 * * *",
             "@hourly" => "0 * * * *",
-            _ if schedule.starts_with('@') => return Err(CronError::Descriptor(schedule.to_owned())),
+            _ if schedule.starts_with('@') => {
+                return Err(CronError(format!("unrecognized descriptor: {schedule}")));
+            }
             _ => schedule,
         };
         let fields: Vec<&str> = schedule.split_whitespace().collect();
         if fields.len() != FIELDS.len() {
-            return Err(CronError::Fields { count: fields.len(), fields: fields.join(" ") });
+            let count = fields.len();
+            return Err(CronError(format!(
+                "expected exactly 5 fields, found {count}: [{}]",
+                fields.join(" ")
+            )));
         }
         let mut values = [0; 5];
         for ((field, bounds), bits) in fields.iter().zip(&FIELDS).zip(&mut values) {
@@ -194,17 +166,17 @@ impl Schedule {
 
 /// Returns the bits of a range: `N`, `N-M`, `*` or `?`, with an optional step.
 fn parse_range(part: &str, bounds: &Bounds) -> Result<u64, CronError> {
-    let text = || part.to_owned();
+    let invalid = |reason: &str| Err(CronError(format!("{reason}: {part}")));
     let pieces: Vec<&str> = part.split('/').collect();
     if pieces.len() > 2 {
-        return Err(CronError::Slashes(text()));
+        return invalid("too many slashes");
     }
     let ends: Vec<&str> = pieces[0].split('-').collect();
     let (first, mut last) = match ends.as_slice() {
         ["*" | "?"] => (bounds.min, bounds.max),
         [one] => (number(one, bounds)?, number(one, bounds)?),
         [first, last] => (number(first, bounds)?, number(last, bounds)?),
-        _ => return Err(CronError::Hyphens(text())),
+        _ => return invalid("too many hyphens"),
     };
     let mut step = 1;
     if let Some(digits) = pieces.get(1) {
@@ -212,19 +184,19 @@ fn parse_range(part: &str, bounds: &Bounds) -> Result<u64, CronError> {
         if ends.len() == 1 {
             last = bounds.max;
         }
-        step = digits.parse().map_err(|_| CronError::Number((*digits).to_owned()))?;
+        step = digits.parse().map_err(|_| not_a_number(digits))?;
         if step == 0 {
-            return Err(CronError::Step(text()));
+            return invalid("step of range should be a positive number");
         }
     }
     if first < bounds.min {
-        return Err(CronError::Below(first, bounds.min, text()));
+        return invalid(&format!("beginning of range ({first}) below minimum ({})", bounds.min));
     }
     if last > bounds.max {
-        return Err(CronError::Above(last, bounds.max, text()));
+        return invalid(&format!("end of range ({last}) above maximum ({})", bounds.max));
     }
     if first > last {
-        return Err(CronError::Reversed(first, last, text()));
+        return invalid(&format!("beginning of range ({first}) beyond end of range ({last})"));
     }
     let flag = if step == 1 && matches!(pieces[0], "*" | "?") { UNRESTRICTED } else { 0 };
     Ok((first..=last).step_by(step).fold(flag, |bits, value| bits | (1 << value)))
@@ -235,7 +207,11 @@ fn number(text: &str, bounds: &Bounds) -> Result<u32, CronError> {
     if let Some(at) = bounds.names.iter().position(|name| *name == lower) {
         return Ok(at as u32 + bounds.min);
     }
-    text.parse().map_err(|_| CronError::Number(text.to_owned()))
+    text.parse().map_err(|_| not_a_number(text))
+}
+
+fn not_a_number(text: &str) -> CronError {
+    CronError(format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: invalid syntax"))
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, fmt};
 
 use serde_json::{Map, Value};
 
+use crate::field_error::quote;
+
 mod parse;
 
 /// Provides labels to match a selector against.
@@ -96,53 +98,8 @@ pub struct FieldSelector {
 
 /// Parse error of a selector.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SelectorError {
-    /// Invalid syntax of a label requirement.
-    #[error("unable to parse requirement: {0}")]
-    Requirement(String),
-    /// Invalid label key.
-    #[error("key: Invalid value: {}: {reason}", crate::field_error::quote(.key))]
-    Key {
-        /// Label key.
-        key: String,
-        /// Reason.
-        reason: String,
-    },
-    /// Invalid label value.
-    #[error("values[{index}][{key}]: Invalid value: {}: {reason}", crate::field_error::quote(.value))]
-    Value {
-        /// Label key.
-        key: String,
-        /// Index of the value.
-        index: usize,
-        /// Value.
-        value: String,
-        /// Reason.
-        reason: String,
-    },
-    /// The operator does not allow these values.
-    #[error("values: Invalid value: {values:?}: {reason}")]
-    Values {
-        /// Values.
-        values: Vec<String>,
-        /// Reason.
-        reason: String,
-    },
-    /// Unknown operator.
-    #[error("{0:?} is not a valid label selector operator")]
-    Operator(String),
-    /// Invalid syntax of a field selector.
-    #[error("invalid selector: '{selector}'; can't understand '{term}'")]
-    Field {
-        /// Complete selector.
-        selector: String,
-        /// Invalid term.
-        term: String,
-    },
-    /// Invalid escape sequence in a field selector.
-    #[error("invalid field selector: {0}")]
-    Escape(String),
-}
+#[error("{0}")]
+pub struct SelectorError(String);
 
 // === impl SelectorOperator ===
 
@@ -171,9 +128,7 @@ impl Requirement {
         values: Vec<String>,
     ) -> Result<Self, SelectorError> {
         let key = key.into();
-        if let Some(reason) = crate::names::qualified_name(&key).into_iter().next() {
-            return Err(SelectorError::Key { key, reason });
-        }
+        check_key(&key)?;
         let reason = match operator {
             SelectorOperator::In | SelectorOperator::NotIn if values.is_empty() => {
                 Some("for 'in', 'notin' operators, values set can't be empty")
@@ -192,11 +147,14 @@ impl Requirement {
             _ => None,
         };
         if let Some(reason) = reason {
-            return Err(SelectorError::Values { values, reason: reason.to_owned() });
+            return Err(SelectorError(format!("values: Invalid value: {values:?}: {reason}")));
         }
         for (index, value) in values.iter().enumerate() {
             if let Some(reason) = crate::names::label_value(value).into_iter().next() {
-                return Err(SelectorError::Value { key, index, value: value.clone(), reason });
+                let value = quote(value);
+                return Err(SelectorError(format!(
+                    "values[{index}][{key}]: Invalid value: {value}: {reason}"
+                )));
             }
         }
         let mut values = values;
@@ -287,7 +245,9 @@ impl LabelSelector {
         for (key, operator, values) in expressions {
             let operator = match SelectorOperator::from_name(operator) {
                 None | Some(SelectorOperator::GreaterThan | SelectorOperator::LessThan) => {
-                    return Err(SelectorError::Operator(operator.to_owned()));
+                    return Err(SelectorError(format!(
+                        "{operator:?} is not a valid label selector operator"
+                    )));
                 }
                 Some(operator) => operator,
             };
@@ -412,6 +372,14 @@ impl fmt::Display for FieldSelector {
             write!(f, "{comma}{}{operator}{}", requirement.field, parse::escape(&requirement.value))?;
         }
         Ok(())
+    }
+}
+
+/// Fails unless `key` is a valid label key.
+fn check_key(key: &str) -> Result<(), SelectorError> {
+    match crate::names::qualified_name(key).first() {
+        Some(reason) => Err(SelectorError(format!("key: Invalid value: {}: {reason}", quote(key)))),
+        None => Ok(()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Parser for label and field selectors.
 
-use super::{FieldRequirement, Requirement, SelectorError, SelectorOperator};
+use super::{FieldRequirement, Requirement, SelectorError, SelectorOperator, check_key};
 
 /// Tokens other than words. Symbols that start with another symbol come first.
 const SYMBOLS: [&str; 9] = ["==", "!=", "=", "!", "(", ")", ",", ">", "<"];
@@ -36,7 +36,7 @@ fn is_word(token: &str) -> bool {
 }
 
 fn unexpected(found: &str, expected: &str) -> SelectorError {
-    SelectorError::Requirement(format!("found '{found}', expected: {expected}"))
+    SelectorError(format!("unable to parse requirement: found '{found}', expected: {expected}"))
 }
 
 /// Parses the requirements of a label selector.
@@ -69,9 +69,7 @@ fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, SelectorError> {
     if !is_word(key) {
         return Err(unexpected(key, "identifier"));
     }
-    if let Some(reason) = crate::names::qualified_name(key).into_iter().next() {
-        return Err(SelectorError::Key { key: key.to_owned(), reason });
-    }
+    check_key(key)?;
     if negated {
         return Requirement::new(key, SelectorOperator::DoesNotExist, Vec::new());
     }
@@ -142,7 +140,7 @@ pub(super) fn field_requirements(text: &str) -> Result<Vec<FieldRequirement>, Se
             .filter_map(|(operator, equal)| term.find(operator).map(|at| (at, operator, equal)))
             .min_by_key(|(at, operator, _)| (*at, usize::MAX - operator.len()));
         let Some((at, operator, equal)) = found else {
-            return Err(SelectorError::Field { selector: text.to_owned(), term: term.to_owned() });
+            return Err(SelectorError(format!("invalid selector: '{text}'; can't understand '{term}'")));
         };
         let value = unescape(&term[at + operator.len()..])?;
         requirements.push(FieldRequirement { field: term[..at].to_owned(), equal, value });
@@ -174,18 +172,17 @@ fn unescape(text: &str) -> Result<String, SelectorError> {
     if !text.contains(['\\', '=']) {
         return Ok(text.to_owned());
     }
+    let invalid = |reason: &str| SelectorError(format!("invalid field selector: {reason}"));
     let mut value = String::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(ch) = chars.next() {
         match ch {
             '\\' => match chars.next() {
                 Some(escaped @ ('\\' | ',' | '=')) => value.push(escaped),
-                Some(other) => {
-                    return Err(SelectorError::Escape(format!("invalid escape sequence: \\{other}")));
-                }
-                None => return Err(SelectorError::Escape("invalid escape sequence: \\".to_owned())),
+                Some(other) => return Err(invalid(&format!("invalid escape sequence: \\{other}"))),
+                None => return Err(invalid("invalid escape sequence: \\")),
             },
-            '=' => return Err(SelectorError::Escape("unescaped character in value: =".to_owned())),
+            '=' => return Err(invalid("unescaped character in value: =")),
             ch => value.push(ch),
         }
     }
