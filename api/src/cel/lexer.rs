@@ -1,7 +1,6 @@
 //! Splits an expression into tokens.
 
-use std::iter::Peekable;
-use std::str::CharIndices;
+use std::str::Chars;
 use std::sync::Arc;
 
 use super::ast::Issue;
@@ -24,22 +23,8 @@ pub(super) enum TokenKind {
     End,
 }
 
-/// Why text is not a token.
-#[derive(Debug, thiserror::Error)]
-enum TokenError {
-    #[error("Syntax error: token recognition error at: '{0}'")]
-    Unrecognized(String),
-    #[error("Syntax error: unable to unescape string")]
-    Escape,
-    #[error("invalid double literal")]
-    Double,
-    #[error("invalid int literal")]
-    Int,
-    #[error("invalid uint literal")]
-    Uint,
-    #[error("invalid unicode")]
-    Unicode,
-}
+/// Error of an invalid escape sequence.
+const INVALID_ESCAPE: &str = "Syntax error: unable to unescape string";
 
 /// Symbols that start with another symbol come first.
 const SYMBOLS: &[&str] = &[
@@ -61,7 +46,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<CelToken>, Issue> {
             at += rest.find('\n').unwrap_or(rest.len());
             continue;
         }
-        let (kind, length) = token(rest).map_err(|error| Issue { at, message: error.to_string() })?;
+        let (kind, length) = token(rest).map_err(|message| Issue { at, message })?;
         tokens.push(CelToken { at, kind });
         at += length;
     }
@@ -69,7 +54,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<CelToken>, Issue> {
     Ok(tokens)
 }
 
-fn token(rest: &str) -> Result<(TokenKind, usize), TokenError> {
+fn token(rest: &str) -> Result<(TokenKind, usize), String> {
     let first = rest.as_bytes()[0];
     if let Some(found) = quoted(rest)? {
         return Ok(found);
@@ -98,11 +83,15 @@ fn token(rest: &str) -> Result<(TokenKind, usize), TokenError> {
     }
     match SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
         Some(symbol) => Ok((TokenKind::Symbol(symbol), symbol.len())),
-        None => Err(TokenError::Unrecognized(rest.chars().take(1).collect())),
+        None => Err(unrecognized(&rest.chars().take(1).collect::<String>())),
     }
 }
 
-fn number(rest: &str) -> Result<(TokenKind, usize), TokenError> {
+fn unrecognized(text: &str) -> String {
+    format!("Syntax error: token recognition error at: '{text}'")
+}
+
+fn number(rest: &str) -> Result<(TokenKind, usize), String> {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     if let Some(hex) = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X")) {
         let count = hex.bytes().take_while(u8::is_ascii_hexdigit).count();
@@ -124,28 +113,28 @@ fn number(rest: &str) -> Result<(TokenKind, usize), TokenError> {
         }
     }
     if fraction {
-        let parsed = rest[..end].parse::<f64>().map_err(|_| TokenError::Double)?;
+        let parsed = rest[..end].parse::<f64>().map_err(|_| "invalid double literal")?;
         return Ok((TokenKind::Literal(CelValue::Double(parsed)), end));
     }
     integer(rest[..end].parse::<u64>().ok(), &rest[end..], end)
 }
 
 /// Integer literal. 2^63 becomes `i64::MIN`, because only a minus sign before it makes it valid.
-fn integer(parsed: Option<u64>, after: &str, length: usize) -> Result<(TokenKind, usize), TokenError> {
+fn integer(parsed: Option<u64>, after: &str, length: usize) -> Result<(TokenKind, usize), String> {
     if after.starts_with(['u', 'U']) {
-        let value = parsed.ok_or(TokenError::Uint)?;
+        let value = parsed.ok_or("invalid uint literal")?;
         return Ok((TokenKind::Literal(CelValue::Uint(value)), length + 1));
     }
     const MIN_MAGNITUDE: u64 = 1 << 63;
     match parsed {
         Some(MIN_MAGNITUDE) => Ok((TokenKind::Literal(CelValue::Int(i64::MIN)), length)),
         Some(value) if value < MIN_MAGNITUDE => Ok((TokenKind::Literal(CelValue::Int(value as i64)), length)),
-        _ => Err(TokenError::Int),
+        _ => Err("invalid int literal".to_owned()),
     }
 }
 
 /// String or bytes literal with its prefix: `r` for raw, `b` for bytes.
-fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, TokenError> {
+fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
     let prefix_length = rest.bytes().take_while(|ch| b"rRbB".contains(ch)).count();
     let (prefix, body) = rest.split_at(prefix_length.min(2));
     let quote = match body.as_bytes().first() {
@@ -158,7 +147,7 @@ fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, TokenError> {
     let bytes = prefix.contains(['b', 'B']);
     let inner = &body[delimiter.len()..];
     let length = content_length(inner, &delimiter, raw)
-        .ok_or_else(|| TokenError::Unrecognized(rest.lines().next().unwrap_or_default().to_owned()))?;
+        .ok_or_else(|| unrecognized(rest.lines().next().unwrap_or_default()))?;
     let content = inner[..length].replace("\r\n", "\n");
     let total = prefix.len() + 2 * delimiter.len() + length;
     let literal = match (raw, bytes) {
@@ -166,7 +155,7 @@ fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, TokenError> {
         (true, false) => CelValue::text(content),
         (false, true) => CelValue::bytes(unescaped(&content, true)?),
         (false, false) => {
-            let text = String::from_utf8(unescaped(&content, false)?).map_err(|_| TokenError::Unicode)?;
+            let text = String::from_utf8(unescaped(&content, false)?).map_err(|_| "invalid unicode")?;
             CelValue::text(text)
         }
     };
@@ -192,16 +181,16 @@ fn content_length(inner: &str, delimiter: &str, raw: bool) -> Option<usize> {
     }
 }
 
-fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, TokenError> {
+fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, String> {
     let mut out = Vec::with_capacity(text.len());
-    let mut chars = text.char_indices().peekable();
+    let mut chars = text.chars();
     let mut utf8 = [0; 4];
-    while let Some((_, ch)) = chars.next() {
+    while let Some(ch) = chars.next() {
         if ch != '\\' {
             out.extend(ch.encode_utf8(&mut utf8).bytes());
             continue;
         }
-        let (_, escape) = chars.next().ok_or(TokenError::Escape)?;
+        let escape = chars.next().ok_or(INVALID_ESCAPE)?;
         let simple = match escape {
             'a' => Some(7),
             'b' => Some(8),
@@ -224,20 +213,20 @@ fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, TokenError> {
             '0'..='3' => digits(&mut chars, 2, 8, escape.to_digit(8).unwrap_or_default()),
             _ => None,
         };
-        let code = code.ok_or(TokenError::Escape)?;
+        let code = code.ok_or(INVALID_ESCAPE)?;
         if bytes {
             out.push(code as u8);
         } else {
-            let ch = char::from_u32(code).ok_or(TokenError::Escape)?;
+            let ch = char::from_u32(code).ok_or(INVALID_ESCAPE)?;
             out.extend(ch.encode_utf8(&mut utf8).bytes());
         }
     }
     Ok(out)
 }
 
-fn digits(chars: &mut Peekable<CharIndices<'_>>, count: usize, radix: u32, first: u32) -> Option<u32> {
+fn digits(chars: &mut Chars<'_>, count: usize, radix: u32, first: u32) -> Option<u32> {
     (0..count).try_fold(first, |code, _| {
-        let digit = chars.next()?.1.to_digit(radix)?;
+        let digit = chars.next()?.to_digit(radix)?;
         code.checked_mul(radix)?.checked_add(digit)
     })
 }

@@ -132,7 +132,7 @@ pub type EvalResult<'a> = Result<CelValue<'a>, EvalError>;
 // === impl EvalError ===
 
 impl EvalError {
-    pub(super) fn other<'a>(message: impl Into<String>) -> EvalResult<'a> {
+    pub(super) fn other<T>(message: impl Into<String>) -> Result<T, EvalError> {
         Err(EvalError::Other(message.into()))
     }
 }

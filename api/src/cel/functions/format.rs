@@ -26,7 +26,7 @@ const FORMATS: &[Format] = &[
     Format { name: "dns1123SubdomainPrefix", check: |text| names::dns1123_subdomain(&complete_prefix(text)) },
     Format { name: "dns1035LabelPrefix", check: |text| names::dns1035_label(&complete_prefix(text)) },
     Format { name: "labelValue", check: names::label_value },
-    Format { name: "uri", check: |text| Url::parse(text).err().iter().map(ToString::to_string).collect() },
+    Format { name: "uri", check: |text| Url::parse(text).err().into_iter().collect() },
     Format {
         name: "uuid",
         check: |text| error_unless(has_format("uuid", text), "does not match the UUID format"),

@@ -6,27 +6,6 @@ use std::sync::Arc;
 use super::super::value::{CelValue, EvalError, EvalResult};
 use super::{Cost, FunctionDef, ONE, OpaqueValue, opaque, text};
 
-/// Why text is not a semantic version.
-#[derive(Debug, thiserror::Error)]
-enum SemverError {
-    #[error("Version string empty")]
-    Empty,
-    #[error("No Major.Minor.Patch elements found")]
-    MissingNumbers,
-    #[error("short version cannot contain PreRelease/Build meta data")]
-    ShortWithSuffix,
-    #[error("Invalid character(s) found in prerelease {0:?}")]
-    InvalidPrerelease(Box<str>),
-    #[error("Numeric PreRelease version must not contain leading zeroes {0:?}")]
-    PrereleaseLeadingZero(Box<str>),
-    #[error("Invalid character(s) found in {part} number {text:?}")]
-    InvalidNumber { part: &'static str, text: Box<str> },
-    #[error("{part} number must not contain leading zeroes {text:?}")]
-    LeadingZero { part: &'static str, text: Box<str> },
-    #[error("{part} number {text:?} is too large")]
-    TooLarge { part: &'static str, text: Box<str> },
-}
-
 /// Semantic version.
 #[derive(Debug)]
 pub struct Semver {
@@ -39,10 +18,10 @@ pub struct Semver {
 const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
-    ("semver(string) Semver", TRAVERSE, |a| semver_value(Semver::parse(text(&a[0])?))),
-    ("semver(string, bool) Semver", TRAVERSE, |a| semver_value(parse_as(text(&a[0])?, &a[1])?)),
-    ("isSemver(string) bool", TRAVERSE, |a| Ok(CelValue::Bool(Semver::parse(text(&a[0])?).is_ok()))),
-    ("isSemver(string, bool) bool", TRAVERSE, |a| Ok(CelValue::Bool(parse_as(text(&a[0])?, &a[1])?.is_ok()))),
+    ("semver(string) Semver", TRAVERSE, |a| parse_arguments(a).map(semver_value)),
+    ("semver(string, bool) Semver", TRAVERSE, |a| parse_arguments(a).map(semver_value)),
+    ("isSemver(string) bool", TRAVERSE, |a| Ok(CelValue::Bool(parse_arguments(a).is_ok()))),
+    ("isSemver(string, bool) bool", TRAVERSE, |a| Ok(CelValue::Bool(parse_arguments(a).is_ok()))),
     ("Semver.major() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[0] as i64))),
     ("Semver.minor() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[1] as i64))),
     ("Semver.patch() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[2] as i64))),
@@ -53,14 +32,11 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
 
 /// Parses a version.
 pub(in crate::cel) fn value_of<'a>(text: &str) -> EvalResult<'a> {
-    semver_value(Semver::parse(text))
+    Semver::parse(text).map(semver_value)
 }
 
-fn semver_value<'a>(parsed: Result<Semver, SemverError>) -> EvalResult<'a> {
-    match parsed {
-        Ok(version) => Ok(CelValue::Opaque(OpaqueValue::Semver(Arc::new(version)))),
-        Err(error) => EvalError::other(error.to_string()),
-    }
+fn semver_value<'a>(version: Semver) -> CelValue<'a> {
+    CelValue::Opaque(OpaqueValue::Semver(Arc::new(version)))
 }
 
 fn version<'v>(value: &'v CelValue<'_>) -> Result<&'v Semver, EvalError> {
@@ -74,16 +50,16 @@ fn compare(a: &[CelValue<'_>]) -> Result<Ordering, EvalError> {
     Ok(version(&a[0])?.compare(version(&a[1])?))
 }
 
-/// Parses a version. With `normalize`, removes a leading `v` and leading zeros and adds missing numbers first.
-fn parse_as(text: &str, normalize: &CelValue<'_>) -> Result<Result<Semver, SemverError>, EvalError> {
-    match normalize {
-        CelValue::Bool(true) => Ok(normalized(text).and_then(|text| Semver::parse(&text))),
-        CelValue::Bool(false) => Ok(Semver::parse(text)),
-        _ => Err(EvalError::NoOverload),
+/// Parses the first argument. If the second is true, removes a leading `v` and leading zeros and adds missing numbers
+/// first.
+fn parse_arguments(a: &[CelValue<'_>]) -> Result<Semver, EvalError> {
+    match a.get(1) {
+        Some(CelValue::Bool(true)) => Semver::parse(&normalized(text(&a[0])?)?),
+        _ => Semver::parse(text(&a[0])?),
     }
 }
 
-fn normalized(text: &str) -> Result<String, SemverError> {
+fn normalized(text: &str) -> Result<String, EvalError> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = text
         .splitn(3, '.')
@@ -97,7 +73,7 @@ fn normalized(text: &str) -> Result<String, SemverError> {
         })
         .collect();
     if parts.len() < 3 && parts.last().is_some_and(|last| last.contains(['+', '-'])) {
-        return Err(SemverError::ShortWithSuffix);
+        return EvalError::other("short version cannot contain PreRelease/Build meta data");
     }
     parts.resize(3, "0".to_owned());
     Ok(parts.join("."))
@@ -106,9 +82,9 @@ fn normalized(text: &str) -> Result<String, SemverError> {
 // === impl Semver ===
 
 impl Semver {
-    fn parse(text: &str) -> Result<Semver, SemverError> {
+    fn parse(text: &str) -> Result<Semver, EvalError> {
         if text.is_empty() {
-            return Err(SemverError::Empty);
+            return EvalError::other("Version string empty");
         }
         let (rest, build) = match text.split_once('+') {
             Some((rest, build)) => (rest, Some(build)),
@@ -120,7 +96,7 @@ impl Semver {
         };
         let parts: Vec<&str> = core.split('.').collect();
         let [major, minor, patch] = parts[..] else {
-            return Err(SemverError::MissingNumbers);
+            return EvalError::other("No Major.Minor.Patch elements found");
         };
         let numbers = [number(major, "major")?, number(minor, "minor")?, number(patch, "patch")?];
         let prerelease: Vec<Box<str>> =
@@ -132,7 +108,7 @@ impl Semver {
         for identifier in identifiers {
             let is_valid = |ch: char| ch.is_ascii_alphanumeric() || ch == '-';
             if identifier.is_empty() || !identifier.chars().all(is_valid) {
-                return Err(SemverError::InvalidPrerelease(identifier.into()));
+                return EvalError::other(format!("Invalid character(s) found in prerelease {identifier:?}"));
             }
         }
         let is_number = |identifier: &str| identifier.bytes().all(|digit| digit.is_ascii_digit());
@@ -140,7 +116,9 @@ impl Semver {
             .iter()
             .find(|identifier| is_number(identifier) && identifier.len() > 1 && identifier.starts_with('0'))
         {
-            return Err(SemverError::PrereleaseLeadingZero(identifier.clone()));
+            return EvalError::other(format!(
+                "Numeric PreRelease version must not contain leading zeroes {identifier:?}"
+            ));
         }
         Ok(Semver { text: text.into(), numbers, prerelease })
     }
@@ -161,14 +139,14 @@ impl Semver {
     }
 }
 
-fn number(text: &str, part: &'static str) -> Result<u64, SemverError> {
+fn number(text: &str, part: &'static str) -> Result<u64, EvalError> {
     if text.is_empty() || !text.bytes().all(|digit| digit.is_ascii_digit()) {
-        return Err(SemverError::InvalidNumber { part, text: text.into() });
+        return EvalError::other(format!("Invalid character(s) found in {part} number {text:?}"));
     }
     if text.len() > 1 && text.starts_with('0') {
-        return Err(SemverError::LeadingZero { part, text: text.into() });
+        return EvalError::other(format!("{part} number must not contain leading zeroes {text:?}"));
     }
-    text.parse().map_err(|_| SemverError::TooLarge { part, text: text.into() })
+    text.parse().map_err(|_| EvalError::Other(format!("{part} number {text:?} is too large")))
 }
 
 /// Numeric identifiers are lower than alphanumeric ones.

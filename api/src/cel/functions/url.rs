@@ -16,35 +16,6 @@ pub struct Url {
     query: String,
 }
 
-/// Text that is not a URL.
-#[derive(Debug, thiserror::Error)]
-#[error("parse {text:?}: {reason}")]
-pub(super) struct UrlError {
-    text: Box<str>,
-    reason: Malformed,
-}
-
-/// Reason why a URL is invalid.
-#[derive(Debug, thiserror::Error)]
-enum Malformed {
-    #[error("empty url")]
-    Empty,
-    #[error("net/url: invalid control character in URL")]
-    ControlCharacter,
-    #[error("missing protocol scheme")]
-    MissingScheme,
-    #[error("invalid URI for request")]
-    Relative,
-    #[error("missing ']' in host")]
-    MissingBracket,
-    #[error("invalid port {0:?} after host")]
-    Port(String),
-    #[error("invalid character {0:?} in host name")]
-    HostCharacter(String),
-    #[error("invalid URL escape {0:?}")]
-    Escape(String),
-}
-
 const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
@@ -76,23 +47,23 @@ fn part<'a>(a: &[CelValue<'a>], part: fn(&Url) -> String) -> EvalResult<'a> {
 
 impl Url {
     /// Parses an absolute URI or an absolute path. Errors have the wording of Go's `net/url`.
-    pub(super) fn parse(text: &str) -> Result<Url, UrlError> {
-        Url::read(text).map_err(|reason| UrlError { text: text.into(), reason })
+    pub(super) fn parse(text: &str) -> Result<Url, String> {
+        Url::read(text).map_err(|reason| format!("parse {text:?}: {reason}"))
     }
 
-    fn read(text: &str) -> Result<Url, Malformed> {
+    fn read(text: &str) -> Result<Url, String> {
         if text.is_empty() {
-            return Err(Malformed::Empty);
+            return Err("empty url".to_owned());
         }
         if text.chars().any(char::is_control) {
-            return Err(Malformed::ControlCharacter);
+            return Err("net/url: invalid control character in URL".to_owned());
         }
         let without_fragment = text.split('#').next().unwrap_or_default();
         let (scheme, rest) = split_scheme(without_fragment)?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let relative = !rest.starts_with('/');
         if relative && (scheme.is_empty() || rest.is_empty()) {
-            return Err(Malformed::Relative);
+            return Err("invalid URI for request".to_owned());
         }
         let (host, path) = match rest.strip_prefix("//").filter(|_| !scheme.is_empty()) {
             Some(rest) => {
@@ -105,7 +76,8 @@ impl Url {
         };
         check_host(&host)?;
         if let Some(at) = find_invalid_escape(path) {
-            return Err(Malformed::Escape(path[at..].chars().take(3).collect()));
+            let escape: String = path[at..].chars().take(3).collect();
+            return Err(format!("invalid URL escape {escape:?}"));
         }
         Ok(Url {
             text: text.into(),
@@ -117,12 +89,12 @@ impl Url {
     }
 }
 
-fn split_scheme(text: &str) -> Result<(&str, &str), Malformed> {
+fn split_scheme(text: &str) -> Result<(&str, &str), String> {
     for (at, ch) in text.char_indices() {
         match ch {
             'a'..='z' | 'A'..='Z' => {}
             '0'..='9' | '+' | '-' | '.' if at > 0 => {}
-            ':' if at == 0 => return Err(Malformed::MissingScheme),
+            ':' if at == 0 => return Err("missing protocol scheme".to_owned()),
             ':' => return Ok((&text[..at], &text[at + 1..])),
             _ => return Ok(("", text)),
         }
@@ -130,21 +102,21 @@ fn split_scheme(text: &str) -> Result<(&str, &str), Malformed> {
     Ok(("", text))
 }
 
-fn check_host(host: &str) -> Result<(), Malformed> {
+fn check_host(host: &str) -> Result<(), String> {
     let after = match host.strip_prefix('[') {
         Some(rest) => match rest.rfind(']') {
             Some(end) => &rest[end + 1..],
-            None => return Err(Malformed::MissingBracket),
+            None => return Err("missing ']' in host".to_owned()),
         },
         None => host.find(':').map_or("", |at| &host[at..]),
     };
     let is_port = after.is_empty()
         || after.strip_prefix(':').is_some_and(|port| port.bytes().all(|digit| digit.is_ascii_digit()));
     if !is_port {
-        return Err(Malformed::Port(after.to_owned()));
+        return Err(format!("invalid port {after:?} after host"));
     }
     match host.chars().find(|ch| " <>\"{}|\\^`".contains(*ch)) {
-        Some(ch) => Err(Malformed::HostCharacter(ch.to_string())),
+        Some(ch) => Err(format!("invalid character {:?} in host name", String::from(ch))),
         None => Ok(()),
     }
 }
