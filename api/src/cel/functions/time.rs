@@ -6,47 +6,27 @@ use jiff::tz::{Offset, TimeZone};
 use super::super::value::{CelValue, EvalError, EvalResult};
 use super::{FunctionDef, ONE, text};
 
-/// Defines the accessor of one timestamp field, in UTC and in a given time zone.
-macro_rules! accessor {
-    ($utc:literal, $zone:literal, $accessor:expr) => {
-        [
-            ($utc, ONE, |a: &[CelValue<'_>]| Ok(CelValue::Int(($accessor)(&zoned(&a[0], None)?)))),
-            ($zone, ONE, |a: &[CelValue<'_>]| {
-                Ok(CelValue::Int(($accessor)(&zoned(&a[0], Some(text(&a[1])?))?)))
-            }),
-        ]
-    };
-}
-
-const PARTS: [[FunctionDef; 2]; 10] = [
-    accessor!("timestamp.getFullYear() int", "timestamp.getFullYear(string) int", |t: &Zoned| i64::from(
-        t.year()
-    )),
-    accessor!("timestamp.getMonth() int", "timestamp.getMonth(string) int", |t: &Zoned| i64::from(t.month())
-        - 1),
-    accessor!("timestamp.getDate() int", "timestamp.getDate(string) int", |t: &Zoned| i64::from(t.day())),
-    accessor!("timestamp.getDayOfMonth() int", "timestamp.getDayOfMonth(string) int", |t: &Zoned| {
-        i64::from(t.day()) - 1
-    }),
-    accessor!("timestamp.getDayOfWeek() int", "timestamp.getDayOfWeek(string) int", |t: &Zoned| {
-        i64::from(t.weekday().to_sunday_zero_offset())
-    }),
-    accessor!("timestamp.getDayOfYear() int", "timestamp.getDayOfYear(string) int", |t: &Zoned| {
-        i64::from(t.day_of_year()) - 1
-    }),
-    accessor!("timestamp.getHours() int", "timestamp.getHours(string) int", |t: &Zoned| i64::from(t.hour())),
-    accessor!("timestamp.getMinutes() int", "timestamp.getMinutes(string) int", |t: &Zoned| i64::from(
-        t.minute()
-    )),
-    accessor!("timestamp.getSeconds() int", "timestamp.getSeconds(string) int", |t: &Zoned| i64::from(
-        t.second()
-    )),
-    accessor!("timestamp.getMilliseconds() int", "timestamp.getMilliseconds(string) int", |t: &Zoned| {
-        i64::from(t.millisecond())
-    }),
-];
-
-const SPANS: [FunctionDef; 4] = [
+pub(super) const FUNCTIONS: &[FunctionDef] = &[
+    ("timestamp.getFullYear() int", ONE, |a| field(a, |time| time.year().into())),
+    ("timestamp.getFullYear(string) int", ONE, |a| field(a, |time| time.year().into())),
+    ("timestamp.getMonth() int", ONE, |a| field(a, |time| i64::from(time.month()) - 1)),
+    ("timestamp.getMonth(string) int", ONE, |a| field(a, |time| i64::from(time.month()) - 1)),
+    ("timestamp.getDate() int", ONE, |a| field(a, |time| time.day().into())),
+    ("timestamp.getDate(string) int", ONE, |a| field(a, |time| time.day().into())),
+    ("timestamp.getDayOfMonth() int", ONE, |a| field(a, |time| i64::from(time.day()) - 1)),
+    ("timestamp.getDayOfMonth(string) int", ONE, |a| field(a, |time| i64::from(time.day()) - 1)),
+    ("timestamp.getDayOfWeek() int", ONE, |a| field(a, day_of_week)),
+    ("timestamp.getDayOfWeek(string) int", ONE, |a| field(a, day_of_week)),
+    ("timestamp.getDayOfYear() int", ONE, |a| field(a, |time| i64::from(time.day_of_year()) - 1)),
+    ("timestamp.getDayOfYear(string) int", ONE, |a| field(a, |time| i64::from(time.day_of_year()) - 1)),
+    ("timestamp.getHours() int", ONE, |a| field(a, |time| time.hour().into())),
+    ("timestamp.getHours(string) int", ONE, |a| field(a, |time| time.hour().into())),
+    ("timestamp.getMinutes() int", ONE, |a| field(a, |time| time.minute().into())),
+    ("timestamp.getMinutes(string) int", ONE, |a| field(a, |time| time.minute().into())),
+    ("timestamp.getSeconds() int", ONE, |a| field(a, |time| time.second().into())),
+    ("timestamp.getSeconds(string) int", ONE, |a| field(a, |time| time.second().into())),
+    ("timestamp.getMilliseconds() int", ONE, |a| field(a, |time| time.millisecond().into())),
+    ("timestamp.getMilliseconds(string) int", ONE, |a| field(a, |time| time.millisecond().into())),
     ("duration.getHours() int", ONE, |a| span(a, 3_600_000_000_000)),
     ("duration.getMinutes() int", ONE, |a| span(a, 60_000_000_000)),
     ("duration.getSeconds() int", ONE, |a| span(a, 1_000_000_000)),
@@ -56,21 +36,9 @@ const SPANS: [FunctionDef; 4] = [
     }),
 ];
 
-pub(super) const FUNCTIONS: &[FunctionDef] = &{
-    let mut rows = [SPANS[0]; 24];
-    let mut at = 0;
-    while at < 10 {
-        rows[2 * at] = PARTS[at][0];
-        rows[2 * at + 1] = PARTS[at][1];
-        at += 1;
-    }
-    let mut at = 0;
-    while at < 4 {
-        rows[20 + at] = SPANS[at];
-        at += 1;
-    }
-    rows
-};
+fn day_of_week(time: &Zoned) -> i64 {
+    time.weekday().to_sunday_zero_offset().into()
+}
 
 fn span<'a>(a: &[CelValue<'a>], unit: i128) -> EvalResult<'a> {
     match a[0] {
@@ -79,16 +47,17 @@ fn span<'a>(a: &[CelValue<'a>], unit: i128) -> EvalResult<'a> {
     }
 }
 
-/// Converts a timestamp to a time zone: an offset such as `+02:00`, or a name such as `Europe/Berlin`.
-fn zoned(time: &CelValue<'_>, zone: Option<&str>) -> Result<Zoned, EvalError> {
-    let CelValue::Timestamp(time) = time else { return Err(EvalError::NoOverload) };
-    let zone = match zone {
+/// Returns a field of a timestamp: in UTC, or in the time zone of the second argument, which is an offset such as
+/// `+02:00`, or a name such as `Europe/Berlin`.
+fn field<'a>(a: &[CelValue<'a>], get: fn(&Zoned) -> i64) -> EvalResult<'a> {
+    let CelValue::Timestamp(time) = &a[0] else { return Err(EvalError::NoOverload) };
+    let zone = match a.get(1).map(text).transpose()? {
         None | Some("" | "UTC") => TimeZone::UTC,
         Some(name) => offset(name)
             .or_else(|| named(name))
             .ok_or_else(|| EvalError::Other(format!("unknown time zone {name}")))?,
     };
-    Ok(time.to_zoned(zone))
+    Ok(CelValue::Int(get(&time.to_zoned(zone))))
 }
 
 fn named(name: &str) -> Option<TimeZone> {
