@@ -18,12 +18,6 @@ const MAX_DEPTH: usize = 12;
 /// Returns the type that a schema declares; `None` if expressions cannot access such values. `name` is for error
 /// messages; `is_resource` adds the fields of an API object.
 pub(crate) fn schema_decl_type(node: &StructuralSchema, name: &str, is_resource: bool) -> Option<DeclType> {
-    let sized = |max_elements: u64, min_serialized_size: u64, kind: CelType| DeclType {
-        kind,
-        max_elements,
-        min_serialized_size,
-        items: None,
-    };
     let max_length = node.validation.as_ref().and_then(|validation| validation.length.max);
     if node.int_or_string {
         return Some(sized(
@@ -66,21 +60,19 @@ pub(crate) fn schema_decl_type(node: &StructuralSchema, name: &str, is_resource:
     })
 }
 
+/// Returns a type without elements.
+fn sized(max_elements: u64, min_serialized_size: u64, kind: CelType) -> DeclType {
+    DeclType { kind, max_elements, min_serialized_size, items: None }
+}
+
 /// Returns the maximum size of a string; a character may take four bytes.
 fn max_string_elements(node: &StructuralSchema, max_length: Option<u64>) -> u64 {
-    let enum_values = node
-        .validation
-        .as_ref()
-        .map(|validation| &validation.enum_values)
-        .filter(|enum_values| !enum_values.is_empty());
-    let longest = |enum_values: &Vec<serde_json::Value>| {
-        enum_values.iter().filter_map(|value| value.as_str()).map(|text| text.len() as u64).max().unwrap_or(0)
-    };
-    match (max_length, enum_values) {
-        (Some(max_elements), _) => max_elements.saturating_mul(4),
-        (None, Some(enum_values)) => longest(enum_values),
-        (None, None) => MAX_REQUEST_BYTES - 2,
+    if let Some(max_length) = max_length {
+        return max_length.saturating_mul(4);
     }
+    let enum_values = node.validation.iter().flat_map(|validation| &validation.enum_values);
+    let longest = enum_values.map(|value| value.as_str().map_or(0, |text| text.len() as u64)).max();
+    longest.unwrap_or(MAX_REQUEST_BYTES - 2)
 }
 
 fn object(node: &StructuralSchema, name: &str, is_resource: bool) -> DeclType {
@@ -105,14 +97,7 @@ fn object(node: &StructuralSchema, name: &str, is_resource: bool) -> DeclType {
 
 /// Adds the fields that every API object has.
 fn add_object_meta_fields(fields: &mut BTreeMap<Box<str>, Arc<DeclType>>, name: &str) {
-    let text = || {
-        Arc::new(DeclType {
-            kind: CelType::String,
-            max_elements: MAX_REQUEST_BYTES - 2,
-            min_serialized_size: 2,
-            items: None,
-        })
-    };
+    let text = || Arc::new(sized(MAX_REQUEST_BYTES - 2, 2, CelType::String));
     let names = ["name", "generateName"].map(|field| (Box::from(field), text()));
     let mut metadata =
         CelObjectType { name: format!("{name}.metadata").into(), fields: BTreeMap::from(names) };

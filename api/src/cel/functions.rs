@@ -68,6 +68,8 @@ pub(super) enum Cost {
 
 /// Cost of functions that take constant time.
 const ONE: Cost = Cost::Fixed(1);
+/// Cost of functions that traverse their first argument once.
+const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
 
 /// One overload of a function.
 #[derive(Debug)]

@@ -374,11 +374,8 @@ impl<'a> CelValue<'a> {
             (CelValue::Double(a), CelValue::Double(b)) => a.partial_cmp(b),
             (CelValue::Double(a), CelValue::Int(b)) => compare_double(*a, i128::from(*b)),
             (CelValue::Double(a), CelValue::Uint(b)) => compare_double(*a, i128::from(*b)),
-            (CelValue::Int(a), CelValue::Double(b)) => {
-                compare_double(*b, i128::from(*a)).map(Ordering::reverse)
-            }
-            (CelValue::Uint(a), CelValue::Double(b)) => {
-                compare_double(*b, i128::from(*a)).map(Ordering::reverse)
+            (CelValue::Int(_) | CelValue::Uint(_), CelValue::Double(_)) => {
+                other.compare(self).map(Ordering::reverse)
             }
             (CelValue::String(a), CelValue::String(b)) => Some((**a).cmp(&**b)),
             (CelValue::Bytes(a), CelValue::Bytes(b)) => Some(a.cmp(b)),

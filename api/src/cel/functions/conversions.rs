@@ -1,14 +1,10 @@
 //! Type conversion functions.
 
-use std::fmt::Write as _;
-
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::types::CelType;
 use super::super::value::{CelValue, EvalError, EvalResult};
-use super::{Cost, FunctionDef, ONE, text};
-
-const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
+use super::{FunctionDef, ONE, TRAVERSE, text};
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("dyn(T) dyn", ONE, |a| Ok(a[0].clone())),
@@ -154,31 +150,17 @@ pub(in super::super) fn double_text(number: f64) -> String {
     let scientific = format!("{number:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
     match exponent.parse::<i32>() {
-        Ok(exponent) if !(-4..21).contains(&exponent) => {
-            let sign = if exponent < 0 { '-' } else { '+' };
-            format!("{digits}e{sign}{:02}", exponent.abs())
-        }
+        Ok(exponent) if !(-4..21).contains(&exponent) => format!("{digits}e{exponent:+03}"),
         _ => format!("{number}"),
     }
 }
 
 /// Formats a duration in seconds, such as `1.5s`.
 pub(in super::super) fn duration_text(span: SignedDuration) -> String {
-    let nanoseconds = span.as_nanos();
-    let mut text = String::new();
-    if nanoseconds < 0 {
-        text.push('-');
-    }
-    let nanoseconds = nanoseconds.unsigned_abs();
-    // Writing to a `String` cannot fail.
-    let _ = write!(text, "{}", nanoseconds / 1_000_000_000);
-    let fraction = format!("{:09}", nanoseconds % 1_000_000_000);
-    let fraction = fraction.trim_end_matches('0');
-    if !fraction.is_empty() {
-        let _ = write!(text, ".{fraction}");
-    }
-    text.push('s');
-    text
+    let sign = if span.is_negative() { "-" } else { "" };
+    let length = span.unsigned_abs();
+    let fraction = format!(".{:09}", length.subsec_nanos());
+    format!("{sign}{}{}s", length.as_secs(), fraction.trim_end_matches('0').trim_end_matches('.'))
 }
 
 /// Parses an RFC 3339 timestamp.

@@ -5,9 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::super::value::{CelValue, EvalError};
-use super::{Cost, FunctionDef, ONE, OpaqueValue, opaque, text};
-
-const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
+use super::{Cost, FunctionDef, ONE, OpaqueValue, TRAVERSE, opaque, text};
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("ip(string) IP", TRAVERSE, |a| Ok(CelValue::Opaque(OpaqueValue::Ip(parse(text(&a[0])?)?)))),

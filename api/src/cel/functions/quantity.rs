@@ -1,16 +1,12 @@
 //! Kubernetes' `quantity` library.
 
-use std::cmp::Ordering;
-
 use super::super::value::{CelValue, EvalError};
-use super::{Cost, FunctionDef, ONE, OpaqueValue, int, opaque, text};
+use super::{FunctionDef, ONE, OpaqueValue, TRAVERSE, int, opaque, text};
 use crate::quantity::{Quantity, QuantityFormat};
-
-const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("quantity(string) Quantity", TRAVERSE, |a| match text(&a[0])?.parse::<Quantity>() {
-        Ok(quantity) => Ok(CelValue::Opaque(OpaqueValue::Quantity(quantity))),
+        Ok(quantity) => Ok(value(quantity)),
         Err(error) => EvalError::other(error.to_string()),
     }),
     ("isQuantity(string) bool", TRAVERSE, |a| Ok(CelValue::Bool(text(&a[0])?.parse::<Quantity>().is_ok()))),
@@ -28,16 +24,12 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     }),
     ("Quantity.isLessThan(Quantity) bool", ONE, |a| Ok(CelValue::Bool(quantity(&a[0])? < quantity(&a[1])?))),
     ("Quantity.compareTo(Quantity) int", ONE, |a| {
-        Ok(CelValue::Int(match quantity(&a[0])?.cmp(&quantity(&a[1])?) {
-            Ordering::Less => -1,
-            Ordering::Equal => 0,
-            Ordering::Greater => 1,
-        }))
+        Ok(CelValue::Int(quantity(&a[0])?.cmp(&quantity(&a[1])?) as i64))
     }),
-    ("Quantity.add(Quantity) Quantity", ONE, |a| Ok(sum(quantity(&a[0])?, quantity(&a[1])?))),
-    ("Quantity.add(int) Quantity", ONE, |a| Ok(sum(quantity(&a[0])?, quantity_from_int(int(&a[1])?)))),
-    ("Quantity.sub(Quantity) Quantity", ONE, |a| Ok(difference(quantity(&a[0])?, quantity(&a[1])?))),
-    ("Quantity.sub(int) Quantity", ONE, |a| Ok(difference(quantity(&a[0])?, quantity_from_int(int(&a[1])?)))),
+    ("Quantity.add(Quantity) Quantity", ONE, |a| Ok(value(quantity(&a[0])? + quantity(&a[1])?))),
+    ("Quantity.add(int) Quantity", ONE, |a| Ok(value(quantity(&a[0])? + quantity_from_int(int(&a[1])?)))),
+    ("Quantity.sub(Quantity) Quantity", ONE, |a| Ok(value(quantity(&a[0])? - quantity(&a[1])?))),
+    ("Quantity.sub(int) Quantity", ONE, |a| Ok(value(quantity(&a[0])? - quantity_from_int(int(&a[1])?)))),
 ];
 
 fn sign<'a>(a: &[CelValue<'a>]) -> super::EvalResult<'a> {
@@ -56,14 +48,8 @@ fn quantity_from_int(number: i64) -> Quantity {
     Quantity::from_value(number, QuantityFormat::DecimalExponent)
 }
 
-fn sum<'a>(mut a: Quantity, b: Quantity) -> CelValue<'a> {
-    a += b;
-    CelValue::Opaque(OpaqueValue::Quantity(a))
-}
-
-fn difference<'a>(mut a: Quantity, b: Quantity) -> CelValue<'a> {
-    a -= b;
-    CelValue::Opaque(OpaqueValue::Quantity(a))
+fn value<'a>(quantity: Quantity) -> CelValue<'a> {
+    CelValue::Opaque(OpaqueValue::Quantity(quantity))
 }
 
 /// Returns the value if it is an integer that fits into `int`. `Quantity::value` saturates at `i64::MAX`, so

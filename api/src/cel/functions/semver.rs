@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::super::value::{CelValue, EvalError, EvalResult};
-use super::{Cost, FunctionDef, ONE, OpaqueValue, opaque, text};
+use super::{FunctionDef, ONE, OpaqueValue, TRAVERSE, opaque, text};
 
 /// Semantic version.
 #[derive(Debug)]
@@ -14,8 +14,6 @@ pub struct Semver {
     /// Dot-separated identifiers of the pre-release, such as `alpha.1`.
     prerelease: Vec<Box<str>>,
 }
-
-const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("semver(string) Semver", TRAVERSE, |a| parse_arguments(a).map(semver_value)),

@@ -1,15 +1,14 @@
 //! String functions: the standard ones, version 2 of CEL's strings extension, and Kubernetes' regex functions.
 
-use std::fmt::Write as _;
-
 use super::super::value::{CelString, CelValue, EvalError, EvalResult};
-use super::{Cost, FunctionDef, ONE, conversions, int, list, text};
+use super::{Cost, FunctionDef, ONE, TRAVERSE, conversions, int, list, text};
 use crate::schema::structural::compile_regex;
 
-const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
 const TRAVERSE_TWICE: Cost = Cost::Traverse { argument: 0, times: 2.0 };
 /// Maximum number of decimal places in a format string.
 const MAX_PRECISION: usize = 1000;
+/// Number of decimal places if a format string has none.
+const DEFAULT_PRECISION: usize = 6;
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("string.contains(string) bool", Cost::Search, |a| {
@@ -217,14 +216,14 @@ fn format<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
             out.push('%');
             continue;
         }
-        let mut precision = None;
+        let mut precision = DEFAULT_PRECISION;
         if chars.next_if_eq(&'.').is_some() {
             let mut digits = String::new();
             while let Some(digit) = chars.next_if(char::is_ascii_digit) {
                 digits.push(digit);
             }
             match digits.parse::<usize>() {
-                Ok(digits) if digits <= MAX_PRECISION => precision = Some(digits),
+                Ok(digits) if digits <= MAX_PRECISION => precision = digits,
                 _ => return EvalError::other("error while parsing precision"),
             }
         }
@@ -233,83 +232,54 @@ fn format<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
             return EvalError::other(format!("index {next} out of range"));
         };
         next += 1;
-        format_argument(&mut out, verb, precision, &argument)?;
+        out.push_str(&format_argument(verb, precision, &argument)?);
     }
     Ok(CelValue::text(out))
 }
 
-fn format_argument(
-    out: &mut String,
-    verb: char,
-    precision: Option<usize>,
-    value: &CelValue<'_>,
-) -> Result<(), EvalError> {
+fn format_argument(verb: char, precision: usize, value: &CelValue<'_>) -> Result<String, EvalError> {
     let wrong_type = |message: &str| {
-        let kind = value.kind();
-        Err(EvalError::Other(format!("error during formatting: {message}, was given {}", kind.name())))
+        EvalError::Other(format!("error during formatting: {message}, was given {}", value.kind().name()))
     };
-    // Writing to a `String` cannot fail.
-    let _ = match (verb, value) {
-        ('s', value) => write!(out, "{}", format_value(value)),
-        ('d', CelValue::Int(as_double)) => write!(out, "{as_double}"),
-        ('d', CelValue::Uint(as_double)) => write!(out, "{as_double}"),
-        ('d', CelValue::Double(as_double)) if !as_double.is_finite() => {
-            write!(out, "{}", format_value(value))
-        }
-        ('d', _) => return wrong_type("decimal clause can only be used on integers"),
-        ('f', value) => match as_double(value) {
-            Some(as_double) if !as_double.is_finite() => {
-                write!(out, "{}", format_value(&CelValue::Double(as_double)))
-            }
-            Some(as_double) => write!(out, "{as_double:.*}", precision.unwrap_or(6)),
-            None => return wrong_type("fixed-point clause can only be used on doubles"),
-        },
-        ('e', value) => match as_double(value) {
-            Some(as_double) => {
-                let text = format!("{as_double:.*e}", precision.unwrap_or(6));
-                let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-                let exponent: i32 = exponent.parse().unwrap_or_default();
-                let sign = if exponent < 0 { '-' } else { '+' };
-                write!(out, "{digits}e{sign}{:02}", exponent.abs())
-            }
-            None => return wrong_type("scientific clause can only be used on doubles"),
-        },
-        ('b', CelValue::Int(as_double)) if *as_double < 0 => write!(out, "-{:b}", as_double.unsigned_abs()),
-        ('b', CelValue::Int(as_double)) => write!(out, "{as_double:b}"),
-        ('b', CelValue::Uint(as_double)) => write!(out, "{as_double:b}"),
-        ('b', CelValue::Bool(flag)) => write!(out, "{}", u8::from(*flag)),
-        ('b', _) => return wrong_type("only integers and bools can be formatted as binary"),
-        ('o', CelValue::Int(as_double)) if *as_double < 0 => write!(out, "-{:o}", as_double.unsigned_abs()),
-        ('o', CelValue::Int(as_double)) => write!(out, "{as_double:o}"),
-        ('o', CelValue::Uint(as_double)) => write!(out, "{as_double:o}"),
-        ('o', _) => return wrong_type("octal clause can only be used on integers"),
-        ('x' | 'X', value) => {
-            let digits = match value {
-                CelValue::Int(as_double) if *as_double < 0 => format!("-{:x}", as_double.unsigned_abs()),
-                CelValue::Int(as_double) => format!("{as_double:x}"),
-                CelValue::Uint(as_double) => format!("{as_double:x}"),
-                CelValue::String(text) => text.bytes().map(|byte| format!("{byte:02x}")).collect(),
-                CelValue::Bytes(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
-                _ => {
-                    return wrong_type("only integers, byte buffers, and strings can be formatted as hex");
-                }
-            };
-            out.push_str(&if verb == 'X' { digits.to_uppercase() } else { digits });
-            Ok(())
-        }
-        (other, _) => {
-            return Err(EvalError::Other(format!("unrecognized formatting clause \"{other}\"")));
-        }
+    let double = |message: &str| match value {
+        CelValue::Double(number) => Ok(*number),
+        CelValue::Int(number) => Ok(*number as f64),
+        CelValue::Uint(number) => Ok(*number as f64),
+        _ => Err(wrong_type(message)),
     };
-    Ok(())
-}
+    let digits = |number: u64| match verb {
+        'b' => format!("{number:b}"),
+        'o' => format!("{number:o}"),
+        'x' => format!("{number:x}"),
+        _ => format!("{number:X}"),
+    };
+    let hex = |bytes: &[u8]| -> String {
+        bytes.iter().map(|byte| format!("{:0>2}", digits(u64::from(*byte)))).collect()
+    };
 
-fn as_double(value: &CelValue<'_>) -> Option<f64> {
-    match value {
-        CelValue::Double(as_double) => Some(*as_double),
-        CelValue::Int(as_double) => Some(*as_double as f64),
-        CelValue::Uint(as_double) => Some(*as_double as f64),
-        _ => None,
+    match (verb, value) {
+        ('s', _) | ('d', CelValue::Int(_) | CelValue::Uint(_)) => Ok(format_value(value)),
+        ('d' | 'f', CelValue::Double(number)) if !number.is_finite() => Ok(format_value(value)),
+        ('d', _) => Err(wrong_type("decimal clause can only be used on integers")),
+        ('f', _) => Ok(format!("{:.precision$}", double("fixed-point clause can only be used on doubles")?)),
+        ('e', _) => {
+            let text = format!("{:.precision$e}", double("scientific clause can only be used on doubles")?);
+            let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+            let exponent: i32 = exponent.parse().unwrap_or_default();
+            Ok(format!("{digits}e{exponent:+03}"))
+        }
+        ('b' | 'o' | 'x' | 'X', CelValue::Int(number)) => {
+            let sign = if *number < 0 { "-" } else { "" };
+            Ok(format!("{sign}{}", digits(number.unsigned_abs())))
+        }
+        ('b' | 'o' | 'x' | 'X', CelValue::Uint(number)) => Ok(digits(*number)),
+        ('b', CelValue::Bool(flag)) => Ok(digits(u64::from(*flag))),
+        ('b', _) => Err(wrong_type("only integers and bools can be formatted as binary")),
+        ('o', _) => Err(wrong_type("octal clause can only be used on integers")),
+        ('x' | 'X', CelValue::String(text)) => Ok(hex(text.as_bytes())),
+        ('x' | 'X', CelValue::Bytes(bytes)) => Ok(hex(&bytes[..])),
+        ('x' | 'X', _) => Err(wrong_type("only integers, byte buffers, and strings can be formatted as hex")),
+        _ => EvalError::other(format!("unrecognized formatting clause \"{verb}\"")),
     }
 }
 
@@ -318,9 +288,9 @@ fn format_value(value: &CelValue<'_>) -> String {
     match value {
         CelValue::String(text) => text.to_string(),
         CelValue::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        CelValue::Uint(as_double) => as_double.to_string(),
-        CelValue::Double(as_double) if as_double.is_infinite() => {
-            if *as_double > 0.0 { "Infinity" } else { "-Infinity" }.to_owned()
+        CelValue::Uint(number) => number.to_string(),
+        CelValue::Double(number) if number.is_infinite() => {
+            if *number > 0.0 { "Infinity" } else { "-Infinity" }.to_owned()
         }
         CelValue::Timestamp(time) => time.to_string(),
         CelValue::Duration(span) => conversions::duration_text(*span),

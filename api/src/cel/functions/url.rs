@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::super::value::{CelKey, CelValue, EvalError, EvalResult};
-use super::{Cost, FunctionDef, ONE, OpaqueValue, opaque, text};
+use super::{FunctionDef, ONE, OpaqueValue, TRAVERSE, opaque, text};
 use crate::url_encoding::{decode_query_component, encode_path, find_invalid_escape};
 
 /// Parsed URL.
@@ -15,8 +15,6 @@ pub struct Url {
     path: String,
     query: String,
 }
-
-const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("url(string) URL", TRAVERSE, |a| match Url::parse(text(&a[0])?) {
