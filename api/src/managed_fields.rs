@@ -26,11 +26,9 @@ mod versions;
 
 pub use apply::{ApplyError, ApplyOutcome, apply};
 pub use conflict::Conflict;
-pub use diff::{FieldDiff, changes};
-pub use field_set::FieldSet;
 pub use versions::{BuiltinVersions, NotConverted, VersionConverter};
 
-use diff::remove_unowned;
+use diff::{FieldDiff, remove_unowned};
 use versions::Versions;
 
 /// Manager and kind of a write.
@@ -127,8 +125,8 @@ fn release_fields(entries: &mut Vec<Map<String, Value>>, changes: &BTreeMap<Stri
         let changes = changes.get(text_in(entry, "apiVersion"));
         let Some(Value::Object(set)) = entry.get_mut("fieldsV1") else { return false };
         if let Some(changes) = changes {
-            field_set::subtract(set, changes.changed.as_map());
-            field_set::remove(set, changes.removed.as_map());
+            field_set::subtract(set, &changes.changed);
+            field_set::remove(set, &changes.removed);
         }
         !set.is_empty()
     });
@@ -162,14 +160,14 @@ fn entries_of(object: Option<&Value>) -> Vec<Map<String, Value>> {
 }
 
 /// Adds fields to the writer's entry, which is created if necessary.
-fn add_fields(entries: &mut Vec<Map<String, Value>>, changed: FieldSet, writer: &ManagerInfo<'_>) {
+fn add_fields(entries: &mut Vec<Map<String, Value>>, changed: Map<String, Value>, writer: &ManagerInfo<'_>) {
     if let Some(entry) = entries.iter_mut().find(|entry| is_entry_of(entry, writer)) {
         entry.insert("time".to_owned(), writer.time.into());
         if let Some(set) = entry.get_mut("fieldsV1").and_then(Value::as_object_mut) {
-            field_set::union(set, changed.into_map());
+            field_set::union(set, changed);
             return;
         }
-        entry.insert("fieldsV1".to_owned(), Value::Object(changed.into_map()));
+        entry.insert("fieldsV1".to_owned(), Value::Object(changed));
         return;
     }
     let mut entry = Map::new();
@@ -180,7 +178,7 @@ fn add_fields(entries: &mut Vec<Map<String, Value>>, changed: FieldSet, writer: 
         entry.insert("time".to_owned(), writer.time.into());
     }
     entry.insert("fieldsType".to_owned(), "FieldsV1".into());
-    entry.insert("fieldsV1".to_owned(), Value::Object(changed.into_map()));
+    entry.insert("fieldsV1".to_owned(), Value::Object(changed));
     if !writer.subresource.is_empty() {
         entry.insert("subresource".to_owned(), writer.subresource.into());
     }

@@ -15,7 +15,7 @@ use super::{
     FieldDiff, ManagerInfo, ManagerOperation, add_fields, diff, entries_of, field_set, fields_of,
     is_applied_by, merge, prune, release_fields, remove_unowned, typed_value,
 };
-use crate::json::fields::text_in;
+use crate::json::fields::{text, text_in};
 use crate::{registry::Resource, status::Status, strategy};
 
 type FieldsV1 = Map<String, Value>;
@@ -125,7 +125,7 @@ pub fn apply(
             true => previous.as_ref().map_or("", |previous| text_in(previous, "time")),
             false => writer.time,
         };
-        add_fields(&mut entries, applied.into(), &ManagerInfo { time, ..writer.clone() });
+        add_fields(&mut entries, applied, &ManagerInfo { time, ..writer.clone() });
     }
     super::sort(&mut entries);
     if writer.manager == KUBECTL {
@@ -135,29 +135,26 @@ pub fn apply(
 }
 
 fn check(resource: &Resource, config: &Value) -> Result<(), ApplyError> {
-    let string = |name: &str| config.get(name).and_then(Value::as_str).unwrap_or_default();
-    let version = string("apiVersion");
-    let kind = string("kind");
+    let version = text(&config["apiVersion"]);
+    let kind = text(&config["kind"]);
+    let slash = if version.contains('/') { "" } else { "/" };
     if version != resource.api_version() || kind != resource.kind {
-        let slash = if version.contains('/') { "" } else { "/" };
         return Err(ApplyError::Kind(format!("{slash}{version}, Kind={kind}")));
     }
-    let metadata = config.get("metadata");
-    if metadata.and_then(|metadata| metadata.get("managedFields")).is_some_and(|fields| !fields.is_null()) {
+
+    let metadata = &config["metadata"];
+    if !metadata["managedFields"].is_null() {
         return Err(ApplyError::ManagedFields);
     }
+
     let errors = typed_value::check_config(resource.schemas(), resource.schema, config);
     if errors.is_empty() {
         return Ok(());
     }
-    let name = |name: &str| metadata.and_then(|metadata| metadata.get(name)).and_then(Value::as_str);
-    let namespace = name("namespace").unwrap_or_default();
-    let name = name("name").unwrap_or_default();
-    let slash = if version.contains('/') { "" } else { "/" };
-    Err(ApplyError::SchemaErrors {
-        object: format!("{namespace}/{name}; {slash}{version}, Kind={kind}"),
-        errors,
-    })
+    let namespace = text(&metadata["namespace"]);
+    let name = text(&metadata["name"]);
+    let object = format!("{namespace}/{name}; {slash}{version}, Kind={kind}");
+    Err(ApplyError::SchemaErrors { object, errors })
 }
 
 fn without_entries(object: &Value) -> Value {
@@ -191,7 +188,7 @@ fn check_conflicts(
     let mut conflicts = Vec::new();
     for entry in others {
         let Some(changes) = changes.get(text_in(entry, "apiVersion")) else { continue };
-        let fields = field_set::intersection(&fields_of(entry), changes.changed.as_map());
+        let fields = field_set::intersection(&fields_of(entry), &changes.changed);
         if !fields.is_empty() {
             conflicts.extend(conflict::conflicts_of(entry, &field_set::difference(&fields, &allowed)));
         }
@@ -208,8 +205,8 @@ fn client_side_fields(resource: &Resource, live: &Value) -> Option<FieldsV1> {
     }
     let mut fields = typed_value::fields(resource.schemas(), MergeType::of_resource(resource), &last);
     let changes = diff::changes(resource.schemas(), resource.schema, Some(&last), live);
-    field_set::subtract(&mut fields, changes.changed.as_map());
-    field_set::remove(&mut fields, changes.removed.as_map());
+    field_set::subtract(&mut fields, &changes.changed);
+    field_set::remove(&mut fields, &changes.removed);
     Some(fields)
 }
 

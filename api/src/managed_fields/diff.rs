@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::field_set::FieldSet;
 use super::merge_type::{MergeType, element, item_key};
 use crate::schema::{FieldDef, FieldType, ObjectType, Schemas, TypeId};
 
 /// Fields that a write changed and removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FieldDiff {
+pub(super) struct FieldDiff {
     /// Fields that were added or have another value.
-    pub changed: FieldSet,
+    pub changed: Map<String, Value>,
     /// Removed fields; a leaf includes everything below it.
-    pub removed: FieldSet,
+    pub removed: Map<String, Value>,
 }
 
 /// Value before the write.
@@ -56,11 +55,11 @@ const UNMANAGED: [&str; 8] = [
 ];
 
 /// Returns the difference between `old` and `new`.
-pub fn changes(schemas: &Schemas, id: TypeId, old: Option<&Value>, new: &Value) -> FieldDiff {
+pub(super) fn changes(schemas: &Schemas, id: TypeId, old: Option<&Value>, new: &Value) -> FieldDiff {
     let walker = Walker { schemas };
     let node =
         walker.object(schemas.get(id), old.map_or(OldValue::Zero, OldValue::Value), new, Position::Root);
-    let set = |set: Option<Map<String, Value>>| FieldSet::from(remove_unowned(set.unwrap_or_default()));
+    let set = |set: Option<Map<String, Value>>| remove_unowned(set.unwrap_or_default());
     FieldDiff { changed: set(node.changed), removed: set(node.removed) }
 }
 

@@ -4,62 +4,6 @@ use serde_json::{Map, Value};
 
 const SELF: &str = ".";
 
-/// Set of field paths.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FieldSet(Map<String, Value>);
-
-// === impl FieldSet ===
-
-impl FieldSet {
-    /// Returns the stored form.
-    pub fn as_map(&self) -> &Map<String, Value> {
-        &self.0
-    }
-
-    /// Converts to the stored form.
-    pub fn into_map(self) -> Map<String, Value> {
-        self.0
-    }
-
-    /// Whether the set is empty.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Removes the leaves of another set and everything below them.
-    pub(super) fn remove_below(&mut self, other: &Map<String, Value>) {
-        remove(&mut self.0, other);
-    }
-
-    /// Adds the members of another set.
-    pub fn union(&mut self, other: FieldSet) {
-        union(&mut self.0, other.0);
-    }
-
-    /// Removes the members of another set.
-    pub fn subtract(&mut self, other: &FieldSet) {
-        subtract(&mut self.0, &other.0);
-    }
-
-    /// Whether the set contains a path, given by its elements.
-    pub fn contains(&self, path: &[&str]) -> bool {
-        let mut node = &self.0;
-        for element in path {
-            match node.get(*element).and_then(Value::as_object) {
-                Some(child) => node = child,
-                None => return false,
-            }
-        }
-        !path.is_empty() && is_member(node)
-    }
-}
-
-impl From<Map<String, Value>> for FieldSet {
-    fn from(map: Map<String, Value>) -> Self {
-        Self(map)
-    }
-}
-
 /// Whether the path of a node is itself a member of the set.
 pub(super) fn is_member(node: &Map<String, Value>) -> bool {
     node.is_empty() || node.contains_key(SELF)
@@ -224,7 +168,6 @@ mod tests {
     fn remove_deletes_everything_below_a_leaf() {
         let mut a = set(json!({"f:a": {"f:x": {}}, "f:b": {".": {}, "f:c": {}}}));
         remove(&mut a, &set(json!({"f:a": {}, "f:b": {"f:c": {}}})));
-        assert_eq!(Value::Object(a.clone()), json!({"f:b": {}}));
-        assert!(FieldSet::from(a).contains(&["f:b"]));
+        assert_eq!(Value::Object(a), json!({"f:b": {}}));
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::diff::{self, FieldDiff};
 use super::merge_type::MergeType;
-use super::typed_value;
+use super::{field_set, typed_value};
 use crate::json::fields::text_in;
 use crate::registry::{Resource, ResourceRegistry};
 use crate::{conversion, strategy};
@@ -105,8 +105,8 @@ impl<'a> Versions<'a> {
             let new = self.convert(new, self.requested, version)?;
             let mut changes = diff::changes(version.schemas(), version.schema, old.as_deref(), &new);
             let reset = strategy::reset_fields(version, subresource);
-            changes.changed.remove_below(&reset);
-            changes.removed.remove_below(&reset);
+            field_set::remove(&mut changes.changed, &reset);
+            field_set::remove(&mut changes.removed, &reset);
             Ok::<_, NotConverted>(changes)
         };
         let own = changes_in(self.requested)?;
