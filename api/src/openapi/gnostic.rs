@@ -1,7 +1,8 @@
 //! Encodes OpenAPI v2 as protobuf (gnostic's `openapi.v2.Document`), which old clients request.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
+use crate::json::fields::{entries, items};
 use crate::protobuf::wire::{put_bytes, put_number};
 
 /// Encodes a document that [`crate::schema::Schemas::openapi_v2`] returned.
@@ -24,7 +25,7 @@ fn put_string(out: &mut Vec<u8>, number: u32, value: &Value) {
 }
 
 fn put_strings(out: &mut Vec<u8>, number: u32, value: &Value) {
-    value.as_array().into_iter().flatten().for_each(|text| put_string(out, number, text));
+    items(value).iter().for_each(|text| put_string(out, number, text));
 }
 
 fn put_flag(out: &mut Vec<u8>, number: u32, value: &Value) {
@@ -33,34 +34,37 @@ fn put_flag(out: &mut Vec<u8>, number: u32, value: &Value) {
     }
 }
 
+/// Encodes a message with one field.
+fn message(number: u32, bytes: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_bytes(&mut out, number, bytes);
+    out
+}
+
+/// Writes a pair of a name and a message.
+fn put_named(out: &mut Vec<u8>, number: u32, name: &str, value: &[u8]) {
+    let mut pair = message(1, name.as_bytes());
+    put_bytes(&mut pair, 2, value);
+    put_bytes(out, number, &pair);
+}
+
 /// Encodes a map as a message that repeats pairs of a name and a message in field `number`.
 fn named_messages(map: &Value, number: u32, encode: impl Fn(&Value) -> Vec<u8>) -> Vec<u8> {
     let mut out = Vec::new();
-    for (name, value) in map.as_object().into_iter().flatten() {
-        let mut pair = Vec::new();
-        put_bytes(&mut pair, 1, name.as_bytes());
-        put_bytes(&mut pair, 2, &encode(value));
-        put_bytes(&mut out, number, &pair);
+    for (name, value) in entries(map) {
+        put_named(&mut out, number, name, &encode(value));
     }
     out
 }
 
 /// Encodes any value as YAML; JSON is valid YAML.
 fn any(value: &Value) -> Vec<u8> {
-    let mut out = Vec::new();
-    put_bytes(&mut out, 2, value.to_string().as_bytes());
-    out
+    message(2, value.to_string().as_bytes())
 }
 
 fn extensions(out: &mut Vec<u8>, number: u32, value: &Value) {
-    let empty = Map::new();
-    for (name, value) in value.as_object().unwrap_or(&empty) {
-        if name.starts_with("x-") {
-            let mut pair = Vec::new();
-            put_bytes(&mut pair, 1, name.as_bytes());
-            put_bytes(&mut pair, 2, &any(value));
-            put_bytes(out, number, &pair);
-        }
+    for (name, value) in entries(value).filter(|(name, _)| name.starts_with("x-")) {
+        put_named(out, number, name, &any(value));
     }
 }
 
@@ -92,34 +96,20 @@ fn response(response: &Value) -> Vec<u8> {
     let mut inner = Vec::new();
     put_string(&mut inner, 1, &response["description"]);
     if let Some(value) = response.get("schema") {
-        let mut item = Vec::new();
-        put_bytes(&mut item, 1, &schema(value));
-        put_bytes(&mut inner, 2, &item);
+        put_bytes(&mut inner, 2, &message(1, &schema(value)));
     }
-    let mut out = Vec::new();
-    put_bytes(&mut out, 1, &inner);
-    out
+    message(1, &inner)
 }
 
 /// Encodes a list of `ParametersItem`, each with a `Parameter`.
 fn parameters(out: &mut Vec<u8>, number: u32, list: &Value) {
-    for parameter in list.as_array().into_iter().flatten() {
-        let mut wrapped = Vec::new();
-        let location = parameter["in"].as_str().unwrap_or_default();
-        if location == "body" {
-            put_bytes(&mut wrapped, 1, &body_parameter(parameter));
-        } else {
-            let mut inner = Vec::new();
-            put_bytes(
-                &mut inner,
-                if location == "path" { 4 } else { 3 },
-                &non_body_parameter(parameter, location),
-            );
-            put_bytes(&mut wrapped, 2, &inner);
-        }
-        let mut item = Vec::new();
-        put_bytes(&mut item, 1, &wrapped);
-        put_bytes(out, number, &item);
+    for parameter in items(list) {
+        let wrapped = match parameter["in"].as_str().unwrap_or_default() {
+            "body" => message(1, &body_parameter(parameter)),
+            "path" => message(2, &message(4, &non_body_parameter(parameter, 5))),
+            _ => message(2, &message(3, &non_body_parameter(parameter, 6))),
+        };
+        put_bytes(out, number, &message(1, &wrapped));
     }
 }
 
@@ -132,18 +122,17 @@ fn body_parameter(parameter: &Value) -> Vec<u8> {
     out
 }
 
-/// Encodes a query or path parameter. Their messages differ only in one field number.
-fn non_body_parameter(parameter: &Value, location: &str) -> Vec<u8> {
+/// Encodes a query or path parameter. Their messages differ only in the number of the field `type`.
+fn non_body_parameter(parameter: &Value, type_number: u32) -> Vec<u8> {
     let mut out = Vec::new();
     put_flag(&mut out, 1, &parameter["required"]);
     put_string(&mut out, 2, &parameter["in"]);
     put_string(&mut out, 4, &parameter["name"]);
-    put_string(&mut out, if location == "path" { 5 } else { 6 }, &parameter["type"]);
+    put_string(&mut out, type_number, &parameter["type"]);
     out
 }
 
-fn schema(schema_value: &Value) -> Vec<u8> {
-    let value = schema_value;
+fn schema(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     put_string(&mut out, 1, &value["$ref"]);
     put_string(&mut out, 2, &value["format"]);
@@ -152,23 +141,17 @@ fn schema(schema_value: &Value) -> Vec<u8> {
         put_bytes(&mut out, 5, &any(default));
     }
     put_strings(&mut out, 19, &value["required"]);
-    for allowed in value["enum"].as_array().into_iter().flatten() {
+    for allowed in items(&value["enum"]) {
         put_bytes(&mut out, 20, &any(allowed));
     }
     if let Some(additional) = value.get("additionalProperties") {
-        let mut item = Vec::new();
-        put_bytes(&mut item, 1, &schema(additional));
-        put_bytes(&mut out, 21, &item);
+        put_bytes(&mut out, 21, &message(1, &schema(additional)));
     }
-    if value["type"].is_string() {
-        let mut item = Vec::new();
-        put_string(&mut item, 1, &value["type"]);
-        put_bytes(&mut out, 22, &item);
+    if let Some(name) = value["type"].as_str() {
+        put_bytes(&mut out, 22, &message(1, name.as_bytes()));
     }
     if let Some(items) = value.get("items") {
-        let mut item = Vec::new();
-        put_bytes(&mut item, 1, &schema(items));
-        put_bytes(&mut out, 23, &item);
+        put_bytes(&mut out, 23, &message(1, &schema(items)));
     }
     if value["properties"].is_object() {
         put_bytes(&mut out, 25, &named_messages(&value["properties"], 1, schema));

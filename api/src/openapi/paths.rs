@@ -84,10 +84,7 @@ struct PathWriter<'a> {
 impl PathWriter<'_> {
     fn resource(&self, paths: &mut Map<String, Value>) {
         let resource = self.resource;
-        let root = match resource.group.is_empty() {
-            true => format!("/api/{}", resource.version),
-            false => format!("/apis/{}/{}", resource.group, resource.version),
-        };
+        let root = format!("/{}", super::v3_path(&resource.group, &resource.version));
         let plural = &resource.plural;
         let collection = match resource.namespaced() {
             true => format!("{root}/namespaces/{{namespace}}/{plural}"),
