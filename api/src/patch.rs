@@ -2,14 +2,14 @@
 
 use serde_json::{Map, Value};
 
-use crate::{
-    schema::{Schemas, TypeId},
-    status::Status,
-};
+use crate::status::Status;
 
 mod json_patch;
 mod list_order;
 mod strategic;
+
+pub use json_patch::json;
+pub use strategic::strategic;
 
 /// Reason for rejecting a patch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,11 +39,6 @@ impl PatchError {
             Self::TooLarge(message) => Status { message: message.clone(), ..Status::too_large(0) },
         }
     }
-}
-
-/// Applies a JSON patch (RFC 6902). If it fails, `document` may be partly changed, so pass a copy.
-pub fn json(document: &mut Value, patch: &Value) -> Result<(), PatchError> {
-    json_patch::apply(document, patch)
 }
 
 /// Applies a JSON merge patch (RFC 7386).
@@ -77,17 +72,6 @@ fn merge_value(document: &mut Value, patch: &Value) {
             }
         }
     }
-}
-
-/// Applies a strategic merge patch, which merges lists by the keys of the schema. If it fails, `document` may be
-/// partly changed, so pass a copy.
-pub fn strategic(
-    schemas: &Schemas,
-    id: TypeId,
-    document: &mut Value,
-    patch: &Value,
-) -> Result<(), PatchError> {
-    strategic::apply(schemas, id, document, patch)
 }
 
 #[cfg(test)]

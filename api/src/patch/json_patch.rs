@@ -13,8 +13,8 @@ const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// Work of moving an item of a list, as [`work::charge`] measures it.
 const MOVE_WORK: usize = 2;
 
-/// Applies all operations in order.
-pub(super) fn apply(document: &mut Value, patch: &Value) -> Result<(), PatchError> {
+/// Applies a JSON patch (RFC 6902). If it fails, `document` may be partly changed, so pass a copy.
+pub fn json(document: &mut Value, patch: &Value) -> Result<(), PatchError> {
     let Value::Array(operations) = patch else {
         return Err(PatchError::Malformed("a JSON patch must be a list of operations".to_owned()));
     };
@@ -40,19 +40,9 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
         || text("from").ok_or_else(|| failed(format!("{op} operation failed to decode from: missing value")));
     let value = || operation.get("value").cloned().unwrap_or(Value::Null);
     match op {
-        "add" => {
-            let path = path()?;
-            let value = value();
-            check_depth(path, &value)?;
-            add(document, path, value, "add")
-        }
+        "add" => add(document, path()?, value(), "add"),
         "remove" => remove(document, path()?, "remove").map(drop),
-        "replace" => {
-            let path = path()?;
-            let value = value();
-            check_depth(path, &value)?;
-            replace(document, path, value)
-        }
+        "replace" => replace(document, path()?, value()),
         "move" => {
             let from = from()?;
             let path = path()?;
@@ -60,7 +50,6 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
                 return Err(failed(format!("move operation does not apply: {path} is below {from}")));
             }
             let moved = remove(document, from, "move")?;
-            check_depth(path, &moved)?;
             add(document, path, moved, "move")
         }
         "copy" => {
@@ -74,13 +63,11 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
                     "Unable to complete the copy, the accumulated size is too large".to_owned(),
                 ));
             }
-            let path = path()?;
-            check_depth(path, &value)?;
-            add(document, path, value, "copy")
+            add(document, path()?, value, "copy")
         }
         "test" => {
             let path = path()?;
-            let actual = find(document, path).unwrap_or(&Value::Null);
+            let actual = find(document, path).map_or(&Value::Null, |found| &*found);
             match *actual == value() {
                 true => Ok(()),
                 false => Err(PatchError::TestFailed(format!("testing value {path} failed: test failed"))),
@@ -126,18 +113,7 @@ fn index(segment: &str, len: usize) -> Option<usize> {
     }
 }
 
-fn find<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
-    if path.is_empty() {
-        return Some(document);
-    }
-    path.strip_prefix('/')?.split('/').try_fold(document, |value, segment| match value {
-        Value::Object(map) => map.get(&unescape(segment)),
-        Value::Array(items) => items.get(index(segment, items.len())?),
-        _ => None,
-    })
-}
-
-fn find_mut<'a>(document: &'a mut Value, path: &str) -> Option<&'a mut Value> {
+fn find<'a>(document: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     if path.is_empty() {
         return Some(document);
     }
@@ -152,12 +128,13 @@ fn find_mut<'a>(document: &'a mut Value, path: &str) -> Option<&'a mut Value> {
 }
 
 fn add(document: &mut Value, path: &str, value: Value, op: &str) -> Result<(), PatchError> {
+    check_depth(path, &value)?;
     if path.is_empty() {
         *document = value;
         return Ok(());
     }
     let (parent, last) = split(path).ok_or_else(|| missing(op, "path", path))?;
-    match find_mut(document, parent) {
+    match find(document, parent) {
         Some(Value::Object(map)) => {
             map.insert(last, value);
             Ok(())
@@ -180,7 +157,7 @@ fn add(document: &mut Value, path: &str, value: Value, op: &str) -> Result<(), P
 
 fn remove(document: &mut Value, path: &str, op: &str) -> Result<Value, PatchError> {
     let (parent, last) = split(path).ok_or_else(|| missing(op, "path", path))?;
-    match find_mut(document, parent) {
+    match find(document, parent) {
         Some(Value::Object(map)) => map
             .remove(&last)
             .ok_or_else(|| failed(format!("Unable to remove nonexistent key: {last}: missing value"))),
@@ -197,13 +174,14 @@ fn remove(document: &mut Value, path: &str, op: &str) -> Result<Value, PatchErro
 
 /// Unlike RFC 6902, Kubernetes adds a member that an object lacks. Clients such as the CSI snapshotter rely on that.
 fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), PatchError> {
+    check_depth(path, &value)?;
     if let Some((parent, last)) = split(path)
-        && let Some(Value::Object(map)) = find_mut(document, parent)
+        && let Some(Value::Object(map)) = find(document, parent)
     {
         map.insert(last, value);
         return Ok(());
     }
-    match find_mut(document, path) {
+    match find(document, path) {
         Some(current) => {
             *current = value;
             Ok(())

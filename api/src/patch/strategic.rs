@@ -27,8 +27,9 @@ struct ListRule<'s> {
     key: Option<&'s str>,
 }
 
-/// Applies a patch to an object.
-pub(super) fn apply(
+/// Applies a strategic merge patch, which merges lists by the keys of the schema. If it fails, `document` may be
+/// partly changed, so pass a copy.
+pub fn strategic(
     schemas: &Schemas,
     id: TypeId,
     document: &mut Value,
@@ -158,14 +159,11 @@ impl<'s> PatchContext<'s> {
             let merged = match (server_items.clone(), patch.remove(name)) {
                 (Some(current), Some(Value::Array(items))) => rule.merge(current, items)?,
                 (Some(current), _) => current,
-                (None, Some(mut items)) => {
-                    remove_directives(&mut items);
-                    match items {
-                        Value::Array(items) => items,
-                        _ => continue,
-                    }
+                (None, Some(Value::Array(mut items))) => {
+                    remove_item_directives(&mut items);
+                    items
                 }
-                (None, None) => continue,
+                (None, _) => continue,
             };
             let server_items = server_items.unwrap_or_default();
             let ordered = list_order::enforce(merged, &order, &server_items, rule.key);
@@ -178,14 +176,10 @@ impl<'s> PatchContext<'s> {
 // === impl ListRule ===
 
 impl ListRule<'_> {
-    fn merge(&self, original: Vec<Value>, patch: Vec<Value>) -> Result<Vec<Value>, PatchError> {
+    fn merge(&self, original: Vec<Value>, mut patch: Vec<Value>) -> Result<Vec<Value>, PatchError> {
         if !self.merge {
-            let mut replaced = Value::Array(patch);
-            remove_directives(&mut replaced);
-            return Ok(match replaced {
-                Value::Array(items) => items,
-                _ => Vec::new(),
-            });
+            remove_item_directives(&mut patch);
+            return Ok(patch);
         }
         let objects = original.iter().chain(&patch).any(Value::is_object);
         let key = match self.key {
@@ -269,9 +263,7 @@ impl ListRule<'_> {
 /// Checks that the patch's items are in `$setElementOrder`, in the same order.
 fn check_order(items: &[Value], order: &[Value], key: Option<&str>) -> Result<(), PatchError> {
     let mut ordered = order.iter().map(|item| list_order::identity(item, key));
-    let is_in_result =
-        |item: &&Value| !matches!(item.get(DIRECTIVE).and_then(Value::as_str), Some("delete" | "replace"));
-    let mut remaining = items.iter().filter(is_in_result);
+    let mut remaining = items.iter().filter(|item| is_in_result(item));
     match remaining.all(|item| ordered.any(|expected| expected == list_order::identity(item, key))) {
         true => Ok(()),
         false => Err(malformed(format!(
@@ -328,12 +320,17 @@ fn remove_directives(value: &mut Value) {
             });
             map.values_mut().for_each(remove_directives);
         }
-        Value::Array(items) => {
-            items.retain(|item| {
-                !matches!(item.get(DIRECTIVE).and_then(Value::as_str), Some("delete" | "replace"))
-            });
-            items.iter_mut().for_each(remove_directives);
-        }
+        Value::Array(items) => remove_item_directives(items),
         _ => {}
     }
+}
+
+fn remove_item_directives(items: &mut Vec<Value>) {
+    items.retain(is_in_result);
+    items.iter_mut().for_each(remove_directives);
+}
+
+/// Whether an item of a patch is data, and not only a directive.
+fn is_in_result(item: &Value) -> bool {
+    !matches!(item.get(DIRECTIVE).and_then(Value::as_str), Some("delete" | "replace"))
 }
