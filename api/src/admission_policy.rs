@@ -76,17 +76,6 @@ pub struct Mutation {
     pub is_patch: bool,
 }
 
-/// Compilation error of one expression of a policy.
-#[derive(Debug)]
-pub struct PolicyError {
-    /// Field path, such as `spec.validations[0].expression`.
-    pub path: String,
-    /// Source text of the expression.
-    pub text: String,
-    /// Error message.
-    pub detail: String,
-}
-
 /// CEL types of a policy's objects and parameters; `None` if unknown at compile time.
 #[derive(Clone, Debug, Default)]
 pub struct PolicyTypes {
@@ -98,7 +87,7 @@ pub struct PolicyTypes {
 
 struct Compiler {
     environment: Environment,
-    errors: Vec<PolicyError>,
+    errors: Vec<FieldError>,
 }
 
 /// Returns the environment with all variables that the expressions of a policy can use, except `variables`.
@@ -121,7 +110,7 @@ pub fn environment(kinds: &PolicyTypes, has_params: bool) -> Environment {
 }
 
 /// Compiles the expressions of a policy's `spec`. Returns the valid ones, and the errors of the others.
-pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<PolicyError>) {
+pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<FieldError>) {
     let mut compiler =
         Compiler { environment: environment(kinds, spec["paramKind"].is_object()), errors: Vec::new() };
     let mut compiled = CompiledPolicy::default();
@@ -168,8 +157,7 @@ pub fn compile(spec: &Value, kinds: &PolicyTypes) -> (CompiledPolicy, Vec<Policy
 
 /// Returns the compilation errors of a policy's `spec` as field errors.
 pub(crate) fn errors(spec: &Value) -> Vec<FieldError> {
-    let (_, errors) = compile(spec, &PolicyTypes::default());
-    errors.into_iter().map(|error| FieldError::invalid(error.path, error.text, error.detail)).collect()
+    compile(spec, &PolicyTypes::default()).1
 }
 
 /// Returns the compilation errors of the `matchConditions` of the webhook at `path` as field errors.
@@ -195,7 +183,7 @@ impl Compiler {
             },
             Err(error) => format!("compilation failed: {error}"),
         };
-        self.errors.push(PolicyError { path: path.to_owned(), text: text.to_owned(), detail });
+        self.errors.push(FieldError::invalid(path, text, detail));
         None
     }
 

@@ -1,5 +1,7 @@
 //! JSON paths, which CRDs use to refer to fields: `.spec.replicas`, `.status.conditions[?(@.type=="Ready")].status`.
 
+use std::cmp::Ordering;
+
 use serde_json::Value;
 
 /// Parsed JSON path.
@@ -16,28 +18,11 @@ enum JsonPathSegment {
     Index(i64),
     All,
     /// List items that match a condition.
-    Filter(Vec<JsonPathSegment>, Option<(CompareOp, Value)>),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CompareOp {
-    Equal,
-    NotEqual,
-    Less,
-    LessOrEqual,
-    Greater,
-    GreaterOrEqual,
+    Filter(Vec<JsonPathSegment>, Option<(&'static str, Value)>),
 }
 
 /// Longer operators come first, because the first match counts.
-const OPERATORS: [(&str, CompareOp); 6] = [
-    ("==", CompareOp::Equal),
-    ("!=", CompareOp::NotEqual),
-    ("<=", CompareOp::LessOrEqual),
-    (">=", CompareOp::GreaterOrEqual),
-    ("<", CompareOp::Less),
-    (">", CompareOp::Greater),
-];
+const OPERATORS: [&str; 6] = ["==", "!=", "<=", ">=", "<", ">"];
 
 // === impl JsonPath ===
 
@@ -89,7 +74,7 @@ fn select_segment<'v>(segment: &JsonPathSegment, value: &'v Value) -> Vec<&'v Va
         (JsonPathSegment::Filter(path, condition), Value::Array(items)) => items
             .iter()
             .filter(|item| match (select(path, item).first(), condition) {
-                (Some(value), Some((operator, expected))) => operator.matches(value, expected),
+                (Some(value), Some((operator, expected))) => compare(value, operator, expected),
                 (found, None) => found.is_some(),
                 (None, Some(_)) => false,
             })
@@ -98,25 +83,18 @@ fn select_segment<'v>(segment: &JsonPathSegment, value: &'v Value) -> Vec<&'v Va
     }
 }
 
-// === impl CompareOp ===
-
-impl CompareOp {
-    fn matches(self, value: &Value, expected: &Value) -> bool {
-        use std::cmp::Ordering;
-        let order = match (value, expected) {
-            (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
-            (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
-            (a, b) if a == b => Some(Ordering::Equal),
-            _ => None,
-        };
-        match self {
-            CompareOp::Equal => order == Some(Ordering::Equal),
-            CompareOp::NotEqual => order != Some(Ordering::Equal),
-            CompareOp::Less => order == Some(Ordering::Less),
-            CompareOp::LessOrEqual => order.is_some_and(Ordering::is_le),
-            CompareOp::Greater => order == Some(Ordering::Greater),
-            CompareOp::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
-        }
+fn compare(value: &Value, operator: &str, expected: &Value) -> bool {
+    let order = match (value, expected) {
+        (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
+        (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
+        (a, b) if a == b => Some(Ordering::Equal),
+        _ => None,
+    };
+    match order {
+        Some(Ordering::Less) => matches!(operator, "<" | "<=" | "!="),
+        Some(Ordering::Equal) => matches!(operator, "==" | "<=" | ">="),
+        Some(Ordering::Greater) => matches!(operator, ">" | ">=" | "!="),
+        None => operator == "!=",
     }
 }
 
@@ -199,12 +177,11 @@ fn unquoted(text: &str) -> Option<&str> {
 
 fn filter(text: &str) -> Option<JsonPathSegment> {
     let text = text.strip_prefix('@')?;
-    let at = OPERATORS.iter().filter_map(|(word, operator)| Some((text.find(word)?, word, *operator)));
-    let Some((at, word, operator)) = at.min_by_key(|(at, word, _)| (*at, std::cmp::Reverse(word.len())))
-    else {
+    let found = OPERATORS.into_iter().filter_map(|operator| Some((text.find(operator)?, operator)));
+    let Some((at, operator)) = found.min_by_key(|(at, _)| *at) else {
         return Some(JsonPathSegment::Filter(segments(text.trim())?, None));
     };
-    let expected = text[at + word.len()..].trim();
+    let expected = text[at + operator.len()..].trim();
     let expected = match unquoted(expected) {
         Some(text) => Value::String(text.to_owned()),
         // Error ignored: `None` makes the whole path invalid.

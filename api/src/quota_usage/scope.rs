@@ -5,6 +5,7 @@ use serde_json::Value;
 use crate::component::json;
 use crate::component::qos::QosClass;
 use crate::json::fields::{items, text};
+use crate::selector::SelectorOperator;
 
 /// Scope of a quota: a condition for the objects that it counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,22 +13,9 @@ pub struct QuotaScope {
     /// Scope name, such as `Terminating` or `PriorityClass`.
     pub name: String,
     /// Comparison operator.
-    pub operator: ScopeOperator,
+    pub operator: SelectorOperator,
     /// Values for `In` and `NotIn`.
     pub values: Vec<String>,
-}
-
-/// Comparison operator of a scope.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScopeOperator {
-    /// The object's value is in the list.
-    In,
-    /// The object's value is not in the list.
-    NotIn,
-    /// The object has a value.
-    Exists,
-    /// The object has no value.
-    DoesNotExist,
 }
 
 /// Returns the scopes of a quota: those in `scopes` and those in `scopeSelector`.
@@ -37,12 +25,8 @@ pub(crate) fn from_spec(spec: &Value) -> Vec<QuotaScope> {
     let selected = items(&spec["scopeSelector"]["matchExpressions"]);
     let selected = selected.iter().map(|expression| QuotaScope {
         name: text(&expression["scopeName"]).to_owned(),
-        operator: match expression["operator"].as_str() {
-            Some("In") => ScopeOperator::In,
-            Some("NotIn") => ScopeOperator::NotIn,
-            Some("DoesNotExist") => ScopeOperator::DoesNotExist,
-            _ => ScopeOperator::Exists,
-        },
+        operator: SelectorOperator::from_name(text(&expression["operator"]))
+            .unwrap_or(SelectorOperator::Exists),
         values: items(&expression["values"]).iter().map(text).map(str::to_owned).collect(),
     });
     named.into_iter().chain(selected).collect()
@@ -52,7 +36,7 @@ pub(crate) fn from_spec(spec: &Value) -> Vec<QuotaScope> {
 
 impl QuotaScope {
     fn exists(name: &str) -> QuotaScope {
-        QuotaScope { name: name.to_owned(), operator: ScopeOperator::Exists, values: Vec::new() }
+        QuotaScope { name: name.to_owned(), operator: SelectorOperator::Exists, values: Vec::new() }
     }
 
     /// Whether a pod is in this scope.
@@ -76,10 +60,10 @@ impl QuotaScope {
     pub(crate) fn compare(&self, found: &[&str]) -> bool {
         let listed = |value: &str| self.values.iter().any(|listed_value| listed_value == value);
         match self.operator {
-            ScopeOperator::Exists => !found.is_empty(),
-            ScopeOperator::DoesNotExist => found.is_empty(),
-            ScopeOperator::In => found.iter().any(|value| listed(value)),
-            ScopeOperator::NotIn => found.is_empty() || found.iter().any(|value| !listed(value)),
+            SelectorOperator::DoesNotExist => found.is_empty(),
+            SelectorOperator::In => found.iter().any(|value| listed(value)),
+            SelectorOperator::NotIn => found.is_empty() || found.iter().any(|value| !listed(value)),
+            _ => !found.is_empty(),
         }
     }
 }
