@@ -11,17 +11,6 @@ pub enum IntOrString {
     String(String),
 }
 
-/// Error of [`IntOrString::scaled`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ScaleError {
-    /// The string is not a percentage.
-    #[error("invalid value for IntOrString: invalid type: string is not a percentage")]
-    NotAPercentage,
-    /// The number of the percentage is invalid: value and parse error.
-    #[error("invalid value for IntOrString: invalid value {0:?}: {1}")]
-    BadNumber(String, String),
-}
-
 // === impl IntOrString ===
 
 impl IntOrString {
@@ -34,32 +23,15 @@ impl IntOrString {
         }
     }
 
-    /// Returns the number, or the percentage of `total`, rounded up or down.
-    pub fn scaled(&self, total: i64, round_up: bool) -> Result<i64, ScaleError> {
-        match self {
-            Self::Int(number) => Ok(i64::from(*number)),
-            Self::String(text) => {
-                let digits = text.strip_suffix('%').ok_or(ScaleError::NotAPercentage)?;
-                let percent: i64 = digits.parse().map_err(|error: std::num::ParseIntError| {
-                    ScaleError::BadNumber(text.clone(), error.to_string())
-                })?;
-                let product = i128::from(percent) * i128::from(total);
-                let scaled = match round_up {
-                    true => product.div_euclid(100) + i128::from(product.rem_euclid(100) != 0),
-                    false => product.div_euclid(100),
-                };
-                Ok(i64::try_from(scaled).unwrap_or(if scaled < 0 { i64::MIN } else { i64::MAX }))
-            }
-        }
-    }
-}
-
-impl From<IntOrString> for Value {
-    fn from(value: IntOrString) -> Value {
-        match value {
-            IntOrString::Int(number) => Value::from(number),
-            IntOrString::String(text) => Value::String(text),
-        }
+    /// Returns the number, or the percentage of `total`, rounded up or down. `None` if the string is no percentage.
+    pub fn scaled(&self, total: i64, round_up: bool) -> Option<i64> {
+        let percent: i64 = match self {
+            Self::Int(number) => return Some(i64::from(*number)),
+            Self::String(text) => text.strip_suffix('%')?.parse().ok()?,
+        };
+        let product = i128::from(percent) * i128::from(total);
+        let scaled = product.div_euclid(100) + i128::from(round_up && product.rem_euclid(100) != 0);
+        Some(i64::try_from(scaled).unwrap_or(if scaled < 0 { i64::MIN } else { i64::MAX }))
     }
 }
 
@@ -70,10 +42,10 @@ mod tests {
     #[test]
     fn scales_percentages_of_total() {
         let quarter = IntOrString::String("25%".to_owned());
-        assert_eq!(quarter.scaled(10, true), Ok(3));
-        assert_eq!(quarter.scaled(10, false), Ok(2));
-        assert_eq!(IntOrString::Int(4).scaled(10, true), Ok(4));
-        assert_eq!(IntOrString::String("http".to_owned()).scaled(10, true), Err(ScaleError::NotAPercentage));
-        assert!(IntOrString::String("x%".to_owned()).scaled(10, true).is_err());
+        assert_eq!(quarter.scaled(10, true), Some(3));
+        assert_eq!(quarter.scaled(10, false), Some(2));
+        assert_eq!(IntOrString::Int(4).scaled(10, true), Some(4));
+        assert_eq!(IntOrString::String("http".to_owned()).scaled(10, true), None);
+        assert!(IntOrString::String("x%".to_owned()).scaled(10, true).is_none());
     }
 }

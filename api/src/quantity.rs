@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, fmt, ops, str::FromStr};
 
 /// Quantity with a precision of one billionth, and its suffix format.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Quantity {
     nanos: i128,
     format: QuantityFormat,
@@ -105,12 +105,6 @@ fn round_away(value: i128, unit: i128) -> i128 {
     let whole = value / unit;
     let rest = value % unit;
     whole + rest.signum()
-}
-
-impl Default for Quantity {
-    fn default() -> Self {
-        Self::ZERO
-    }
 }
 
 impl FromStr for Quantity {

@@ -218,16 +218,6 @@ impl Schemas {
         (0..).map(TypeId).zip(&self.types)
     }
 
-    /// Returns the field at a dotted path; lists and maps are passed through.
-    pub fn field_by_path(&self, id: TypeId, path: &str) -> Option<&FieldDef> {
-        let (first, rest) = path.split_once('.').map_or((path, None), |(first, rest)| (first, Some(rest)));
-        let field = self.get(id).field(first)?;
-        match rest {
-            None => Some(field),
-            Some(rest) => self.field_by_path(field.kind.object()?, rest),
-        }
-    }
-
     /// Decompresses the descriptions of all types and fields. They are not cached, because they are rarely used and
     /// take memory.
     pub(crate) fn descriptions(&self) -> Vec<String> {

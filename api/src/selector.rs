@@ -323,11 +323,6 @@ impl fmt::Display for LabelSelector {
 // === impl FieldSelector ===
 
 impl FieldSelector {
-    /// Returns a selector that matches everything.
-    pub fn everything() -> Self {
-        Self::default()
-    }
-
     /// Parses a string such as `metadata.name=web,status.phase!=Failed`.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         Ok(Self { requirements: parse::field_requirements(text)? })

@@ -16,7 +16,7 @@ pub fn warning(workload: &Value, is_read_write_once: impl Fn(&str) -> bool) -> O
     let surges = |strategy: &Value| {
         let max_surge = IntOrString::from_value(&strategy["rollingUpdate"]["maxSurge"]);
         strategy["type"] == "RollingUpdate"
-            && max_surge.is_some_and(|it| it.scaled(1, true).is_ok_and(|pods| pods > 0))
+            && max_surge.is_some_and(|it| it.scaled(1, true).is_some_and(|pods| pods > 0))
     };
     let (cause, advice) = if spec["replicas"].as_i64() > Some(1) {
         ("its replicas", "`replicas: 1` and `strategy: Recreate`, or a StatefulSet")
