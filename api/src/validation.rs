@@ -20,11 +20,7 @@ use crate::registry::{CrdVersion, Resource};
 
 /// Validates a new object.
 pub fn create(resource: &Resource, object: &Value) -> Vec<FieldError> {
-    let mut errors = ErrorList::default();
-    metadata::check(resource, object, &mut errors);
-    if let Some(crd_version) = &resource.crd_version {
-        errors.0.extend(check_custom_resource(crd_version, object, None));
-    }
+    let mut errors = check_common(resource, object, None);
     (resource.behavior.validate)(object, &mut errors);
     (resource.behavior.validate_create)(object, &mut errors);
     errors.0
@@ -32,12 +28,7 @@ pub fn create(resource: &Resource, object: &Value) -> Vec<FieldError> {
 
 /// Validates an update, including immutable fields.
 pub fn update(resource: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = ErrorList::default();
-    metadata::check(resource, new, &mut errors);
-    metadata::check_update(new, old, &mut errors);
-    if let Some(crd_version) = &resource.crd_version {
-        errors.0.extend(check_custom_resource(crd_version, new, Some(old)));
-    }
+    let mut errors = check_common(resource, new, Some(old));
     let kind = resource.behavior;
     if !kind.accepts_unchanged_spec || new["spec"] != old["spec"] {
         (kind.validate)(new, &mut errors);
@@ -67,12 +58,7 @@ pub fn subresource_update(
     new: &Value,
     old: &Value,
 ) -> Vec<FieldError> {
-    let mut errors = ErrorList::default();
-    metadata::check(resource, new, &mut errors);
-    metadata::check_update(new, old, &mut errors);
-    if let Some(crd_version) = &resource.crd_version {
-        errors.0.extend(check_custom_resource(crd_version, new, Some(old)));
-    }
+    let mut errors = check_common(resource, new, Some(old));
     (subresource.validate_update)(new, old, &mut errors);
     errors.0
 }
@@ -88,6 +74,19 @@ pub fn warnings(resource: &Resource, new: &Value, old: Option<&Value>) -> Vec<St
         warnings.extend(pod_warnings::of(Field::new(pod_template(resource, new), &FieldPath::root(&path))));
     }
     warnings
+}
+
+/// Validates the metadata, and the schema of a custom resource; `old` is the existing object in an update.
+fn check_common(resource: &Resource, object: &Value, old: Option<&Value>) -> ErrorList {
+    let mut errors = ErrorList::default();
+    metadata::check(resource, object, &mut errors);
+    if let Some(old) = old {
+        metadata::check_update(object, old, &mut errors);
+    }
+    if let Some(crd_version) = &resource.crd_version {
+        errors.0.extend(check_custom_resource(crd_version, object, old));
+    }
+    errors
 }
 
 /// Validates a custom resource; `old` is the existing object in an update.

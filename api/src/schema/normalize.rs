@@ -84,14 +84,6 @@ impl DecodeReport {
         }
     }
 
-    fn under_index(&mut self, counts: (usize, usize), at: usize) {
-        path_list::prepend(&mut self.unknown[counts.0..], &format_args!("[{at}]"));
-    }
-
-    fn under_key(&mut self, counts: (usize, usize), key: &str) {
-        path_list::prepend(&mut self.unknown[counts.0..], &key);
-    }
-
     fn add_error(&mut self, error: TypeError) {
         if self.errors.len() < path_list::MAX_PATHS {
             self.errors.push(error);
@@ -204,7 +196,7 @@ impl Schemas {
                     let counts = report.counts();
                     self.element(inner, field, item, report);
                     if report.counts() != counts {
-                        report.under_index(counts, at);
+                        path_list::prepend(&mut report.unknown[counts.0..], &format_args!("[{at}]"));
                     }
                 }
             }
@@ -213,7 +205,7 @@ impl Schemas {
                     let counts = report.counts();
                     self.element(inner, field, item, report);
                     if report.counts() != counts {
-                        report.under_key(counts, key);
+                        path_list::prepend(&mut report.unknown[counts.0..], &key);
                     }
                 }
             }
@@ -222,16 +214,10 @@ impl Schemas {
             }
             (FieldType::IntOrString, Value::String(_)) => {}
             (FieldType::Quantity, Value::String(_) | Value::Number(_)) => quantity(value, report),
-            (FieldType::Time, Value::String(text)) => match time::normalize(text) {
-                Ok(None) => {}
-                Ok(Some(normal)) => *text = normal,
-                Err(error) => report.add_error(TypeError::Malformed(error.to_string())),
-            },
-            (FieldType::MicroTime, Value::String(text)) => match time::normalize_micro(text) {
-                Ok(None) => {}
-                Ok(Some(normal)) => *text = normal,
-                Err(error) => report.add_error(TypeError::Malformed(error.to_string())),
-            },
+            (FieldType::Time, Value::String(text)) => set_time(time::normalize(text), text, report),
+            (FieldType::MicroTime, Value::String(text)) => {
+                set_time(time::normalize_micro(text), text, report)
+            }
             (FieldType::Bytes, Value::String(text)) => bytes(text, report),
             (kind, found) => {
                 let found = &*found;
@@ -273,6 +259,14 @@ fn integer(kind: &FieldType, field: &FieldDef, number: &serde_json::Number, repo
     }
 }
 
+fn set_time(normal: Result<Option<String>, time::TimeError>, text: &mut String, report: &mut DecodeReport) {
+    match normal {
+        Ok(None) => {}
+        Ok(Some(normal)) => *text = normal,
+        Err(error) => report.add_error(TypeError::Malformed(error.to_string())),
+    }
+}
+
 fn quantity(value: &mut Value, report: &mut DecodeReport) {
     let text = match &*value {
         Value::Number(number) => number.to_string(),
@@ -310,7 +304,6 @@ fn expected_type(schemas: &Schemas, kind: &FieldType, field: &FieldDef) -> Strin
         FieldType::Quantity | FieldType::Time | FieldType::MicroTime => "string".to_owned(),
         FieldType::IntOrString => "int32".to_owned(),
         FieldType::Object(id) => format!("v1.{}", schemas.get(*id).short_name()),
-        kind if *kind == field.kind && !field.go_type.is_empty() => go_type(&field.go_type),
         kind => element_type(kind, field),
     }
 }

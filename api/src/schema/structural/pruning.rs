@@ -80,10 +80,7 @@ impl StructuralSchema {
                     node.prune_value(value, false, path, unknown);
                     true
                 }
-                None => {
-                    self.preserve_unknown_fields
-                        || matches!(self.additional_properties, AdditionalProperties::Anything)
-                }
+                None => self.allows_unknown_fields(),
             };
             if !is_known {
                 path_list::push_path(unknown, path);

@@ -4,19 +4,6 @@ use super::{AdditionalProperties, JsonType, StructuralSchema};
 use crate::schema::CowStr;
 use crate::schema::{FieldDef, FieldType, ObjectType, Schemas, TypeId};
 
-/// Returns the object types of a custom resource. The first one is the type of the object itself.
-pub(in crate::schema) fn types(
-    root: &StructuralSchema,
-    name: CowStr,
-    first: TypeId,
-    meta: Option<TypeId>,
-) -> Vec<ObjectType> {
-    let mut types = Types { types: Vec::new(), first, meta };
-    types.object(root, name, true);
-    types.types.shrink_to_fit();
-    types.types
-}
-
 struct Types {
     types: Vec<ObjectType>,
     first: TypeId,
@@ -94,8 +81,12 @@ impl Schemas {
     pub(crate) fn custom(name: String, schema: &serde_json::Value) -> Schemas {
         let base = super::super::builtin();
         let root = StructuralSchema::read(schema);
-        let first = Schemas::first_custom();
-        let types = types(&root, CowStr::Owned(name), first, base.by_name("meta.v1.ObjectMeta"));
+        let meta = base.by_name("meta.v1.ObjectMeta");
+        let mut builder = Types { types: Vec::new(), first: Schemas::first_custom(), meta };
+        // The first type is that of the object itself.
+        builder.object(&root, CowStr::Owned(name), true);
+        let mut types = builder.types;
+        types.shrink_to_fit();
         Schemas {
             base: Some(base),
             types,
