@@ -142,27 +142,23 @@ fn conclude(report: &mut Report) {
     } else {
         Verdict::Healthy
     };
-    let Report { problems, workloads, services, stranded_volumes, failovers, lost_replicas, changes, .. } =
-        report;
-    let lengths = [
-        problems.len(),
-        workloads.len(),
-        services.len(),
-        stranded_volumes.len(),
-        failovers.len(),
-        lost_replicas.len(),
-    ];
-    let omitted: usize = lengths.into_iter().map(|length| length.saturating_sub(MAX_ITEMS)).sum();
-    problems.truncate(MAX_ITEMS);
-    workloads.truncate(MAX_ITEMS);
-    services.truncate(MAX_ITEMS);
-    stranded_volumes.truncate(MAX_ITEMS);
-    failovers.truncate(MAX_ITEMS);
-    lost_replicas.truncate(MAX_ITEMS);
-    let fields = changes.iter_mut().flat_map(|change| &mut change.fields);
-    let reasons = workloads.iter_mut().map(|workload| &mut workload.pending_reason);
-    for text in problems.iter_mut().chain(fields).chain(reasons) {
+    report.omitted = truncate(&mut report.problems)
+        + truncate(&mut report.workloads)
+        + truncate(&mut report.services)
+        + truncate(&mut report.stranded_volumes)
+        + truncate(&mut report.failovers)
+        + truncate(&mut report.lost_replicas);
+
+    let fields = report.changes.iter_mut().flat_map(|change| &mut change.fields);
+    let reasons = report.workloads.iter_mut().map(|workload| &mut workload.pending_reason);
+    for text in report.problems.iter_mut().chain(fields).chain(reasons) {
         *text = printable(text, MAX_TEXT_CHARS);
     }
-    report.omitted = omitted;
+}
+
+/// Bounds a list of a report. Returns the number of removed items.
+fn truncate<T>(list: &mut Vec<T>) -> usize {
+    let omitted = list.len().saturating_sub(MAX_ITEMS);
+    list.truncate(MAX_ITEMS);
+    omitted
 }

@@ -373,9 +373,7 @@ fn served_json(group: &str, version: &str, plural: &str, stored: Stored<'_>) -> 
 
 fn served_value(resource: &Resource, (key, value): Stored<'_>) -> Result<Value, Unreadable> {
     let mut object: Value = serde_json::from_slice(&value.bytes()).map_err(|_| undecodable(key))?;
-    if !api::conversion::is_storage_version(resource) {
-        api::conversion::from_storage_version(resource, &mut object);
-    }
+    api::conversion::from_storage_version(resource, &mut object);
     if resource.is("", "secrets") {
         for (key, value) in object.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {
             if !CERTIFICATE_KEYS.contains(&key.as_str()) {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use api_typed::app::{APPLIED_DIGEST, APPLIED_REPLICAS, App, job_name};
 use apiserver_core::storage_keys;
+use explain_types::ObjectId;
 use explain_types::plan::{Action, ObjectChange, Report};
-use explain_types::{ObjectId, Permission};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 use store_core::Snapshot;
@@ -57,10 +57,9 @@ fn objects(app: &App) -> BTreeSet<ObjectId> {
 /// Returns an object before and after the change. `None` if the caller may not read it.
 fn read(view: &View<'_>, states: [&Snapshot; 2], id: &ObjectId) -> Option<[Option<Value>; 2]> {
     let plural = &view.resource(&id.group, &id.kind)?.plural;
-    let may = |verb, name| view.may(&Permission::new(verb, &id.group, plural, &id.namespace), name);
     let key = storage_keys::object(&id.group, plural, &id.namespace, &id.name);
     // Error ignored: stored objects are valid JSON.
-    (may("list", "") || may("get", &id.name))
+    view.may_get(&id.group, plural, &id.namespace, &id.name)
         .then(|| states.map(|state| serde_json::from_slice(&state.get(&key)?.value()).ok()))
 }
 

@@ -10,7 +10,6 @@ use explain_types::{ObjectId, Permission};
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use scheduler_core::PodInfo;
-use serde_json::Value;
 use store_core::StoredValue;
 
 use super::{Unreadable, View, Visible, split_key};
@@ -177,14 +176,6 @@ impl View<'_> {
 fn controller_reference(json: &[u8]) -> Option<OwnerReference> {
     let owners = json.get(json_scan::locate(json, &["metadata", "ownerReferences"])?)?;
     // Error ignored: stored objects are valid JSON.
-    let owners: Value = serde_json::from_slice(owners).ok()?;
-    let owner = owners.as_array()?.iter().find(|owner| owner["controller"] == true)?;
-    let text = |field: &str| owner[field].as_str().unwrap_or_default().to_owned();
-    Some(OwnerReference {
-        api_version: text("apiVersion"),
-        kind: text("kind"),
-        name: text("name"),
-        uid: text("uid"),
-        ..Default::default()
-    })
+    let owners: Vec<OwnerReference> = serde_json::from_slice(owners).ok()?;
+    owners.into_iter().find(|owner| owner.controller == Some(true))
 }

@@ -3,7 +3,6 @@
 use api::json::fields::items;
 use api_typed::object::ObjectKey;
 use apiserver_core::json_scan;
-use explain_types::Permission;
 use serde_json::Value;
 
 use crate::simulation::api_server::ApiServer;
@@ -42,9 +41,7 @@ pub(super) fn missing(api: &ApiServer<'_>, caller: &View<'_>, pod: &ObjectKey) -
         let reference = &holder[field];
         let plural = format!("{kind}s");
         let name = reference[member].as_str().filter(|name| *name != ROOT_CA && !name.contains('/'))?;
-        let may =
-            |verb: &str, name: &str| caller.may(&Permission::new(verb, "", &plural, &pod.namespace), name);
-        if reference["optional"] == true || !(may("list", "") || may("get", name)) {
+        if reference["optional"] == true || !caller.may_get("", &plural, &pod.namespace, name) {
             return None;
         }
         let Some(object) = api.stored("", &plural, &pod.namespace, name) else {
