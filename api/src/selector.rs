@@ -333,29 +333,12 @@ impl FieldSelector {
         &self.requirements
     }
 
-    /// Whether the selector matches everything.
-    pub fn is_everything(&self) -> bool {
-        self.requirements.is_empty()
-    }
-
-    /// Returns the value that the selector requires for a field (`field=value`).
-    pub fn exact(&self, field: &str) -> Option<&str> {
-        let found =
-            self.requirements.iter().find(|requirement| requirement.equal && requirement.field == field);
-        found.map(|requirement| requirement.value.as_str())
-    }
-
-    /// Whether the fields match all requirements. `value` returns the value of a field; a missing field is empty.
-    pub fn matches<'a>(&self, mut value: impl FnMut(&str) -> Option<std::borrow::Cow<'a, str>>) -> bool {
+    /// Whether an object matches all requirements. A missing field is empty.
+    pub fn matches_object(&self, object: &Value) -> bool {
         self.requirements.iter().all(|requirement| {
-            let actual = value(&requirement.field);
+            let actual = field_text(object, &requirement.field);
             (actual.as_deref().unwrap_or_default() == requirement.value) == requirement.equal
         })
-    }
-
-    /// Whether an object matches all requirements.
-    pub fn matches_object(&self, object: &Value) -> bool {
-        self.matches(|field| field_text(object, field))
     }
 }
 
