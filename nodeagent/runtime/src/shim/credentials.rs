@@ -2,33 +2,16 @@
 
 use std::io;
 
+use rustix::thread::{CapabilitySet, CapabilitySets};
+
 use super::syscalls::check;
-
-#[repr(C)]
-struct CapHeader {
-    version: u32,
-    pid: i32,
-}
-
-#[repr(C)]
-#[derive(Clone, Copy, Default)]
-struct CapData {
-    effective: u32,
-    permitted: u32,
-    inheritable: u32,
-}
-
-const CAP_VERSION_3: u32 = 0x2008_0522;
 
 /// Sets the groups, the user and the capabilities. Only uid 0 keeps effective capabilities.
 pub fn set(uid: u32, gid: u32, groups: &[u32], capabilities: u64) -> io::Result<()> {
-    let mut header = CapHeader { version: CAP_VERSION_3, pid: 0 };
-    let mut data = [CapData::default(); 2];
-    // SAFETY: version 3 of the interface expects a header and two data blocks.
+    let permitted = rustix::thread::capabilities(None)?.permitted;
+
+    // SAFETY: integer arguments, and a list that is valid for its length.
     unsafe {
-        if libc::syscall(libc::SYS_capget, &mut header, data.as_mut_ptr()) < 0 {
-            return Err(io::Error::last_os_error());
-        }
         // PR_CAPBSET_READ fails for the first capability that the kernel does not know.
         for cap in 0..64u64 {
             match libc::prctl(libc::PR_CAPBSET_READ, cap, 0, 0, 0) {
@@ -44,17 +27,9 @@ pub fn set(uid: u32, gid: u32, groups: &[u32], capabilities: u64) -> io::Result<
         check(libc::setresgid(gid, gid, gid))?;
         check(libc::setresuid(uid, uid, uid))?;
     }
-    let permitted = u64::from(data[0].permitted) | u64::from(data[1].permitted) << 32;
-    let kept = if uid == 0 { permitted & capabilities } else { 0 };
-    for (index, block) in data.iter_mut().enumerate() {
-        let half = (kept >> (32 * index)) as u32;
-        *block = CapData { effective: half, permitted: half, inheritable: 0 };
-    }
-    // SAFETY: as for capget.
-    if unsafe { libc::syscall(libc::SYS_capset, &mut header, data.as_ptr()) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
+    let kept = permitted & CapabilitySet::from_bits_retain(if uid == 0 { capabilities } else { 0 });
+    let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+    Ok(rustix::thread::set_capabilities(None, sets)?)
 }
 
 /// Hides this process's memory, descriptors and root directory from processes without CAP_SYS_PTRACE, and prevents that

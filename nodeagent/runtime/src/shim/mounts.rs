@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
+use rustix::mount::{MoveMountFlags, move_mount};
 use serde_json::{Value, json};
 
 use super::bundle::{HOST_DEV, HostDev, ImageVolume, ShimConfig};
@@ -28,12 +29,8 @@ pub fn clone_mount(dir: RawFd, path: &CStr) -> io::Result<OwnedFd> {
 
 /// Attaches a cloned mount to an open file or directory.
 pub fn attach_mount(mount: &OwnedFd, target: &OwnedFd) -> io::Result<()> {
-    let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
-    let from = mount.as_raw_fd();
-    let to = target.as_raw_fd();
-    // SAFETY: both paths are valid during the call.
-    let result = unsafe { libc::syscall(libc::SYS_move_mount, from, c"".as_ptr(), to, c"".as_ptr(), flags) };
-    check(result as libc::c_int).map(drop)
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+    Ok(move_mount(mount, c"", target, c"", flags)?)
 }
 
 /// Makes one mount read-only and keeps its other options. An empty path means `dir` itself.
