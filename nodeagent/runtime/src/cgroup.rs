@@ -20,6 +20,7 @@ use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 
 pub use node::NodeResources;
 pub use probe::CgroupProbe;
+pub(crate) use tree::kill as kill_processes;
 
 /// Where every distribution mounts the cgroups that are in use.
 const MOUNT_POINT: &str = "/sys/fs/cgroup";

@@ -108,7 +108,7 @@ fn move_processes_to_leaf(dir: &Path) {
 }
 
 /// Kills every process in a cgroup and, on cgroup v2, in its children.
-pub(super) fn kill(dir: &Path) {
+pub(crate) fn kill(dir: &Path) {
     // Only cgroup v2 on Linux 5.14 or later has this file.
     if write(&dir.join("cgroup.kill"), "1").is_ok() {
         return;

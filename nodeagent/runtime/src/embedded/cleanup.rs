@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::metadata::{RuntimePaths, read};
 use super::{RuntimeStateFile, STATE_FILE};
 use crate::cgroup::CgroupManager;
-use crate::shim::{bundle, sys_start_time};
+use crate::shim::{bundle, kill_if_running};
 use hostfs::loop_volume::{self, replication::Source};
 use network::NetworkError;
 
@@ -93,22 +93,17 @@ fn is_namespace(path: &Path) -> bool {
 }
 
 fn kill_shims(paths: &RuntimePaths) -> io::Result<()> {
-    let kill = |pid: i32, start: u64| {
-        if sys_start_time(pid) == Some(start) {
-            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
-        }
-    };
     let (sandboxes, _) = paths.load_sandboxes()?;
     for (pid, start) in sandboxes.iter().filter_map(|sandbox| sandbox.pause) {
-        kill(pid, start);
+        kill_if_running(pid, start);
     }
     let (containers, _) = paths.load_containers()?;
     for container in containers {
         let started: Option<bundle::StartRecord> =
             read(&paths.container(&container.id).join(bundle::STARTED_FILE));
         if let Some(started) = started {
-            kill(started.pid, started.pid_start);
-            kill(started.shim, started.shim_start);
+            kill_if_running(started.pid, started.pid_start);
+            kill_if_running(started.shim, started.shim_start);
         }
     }
     Ok(())

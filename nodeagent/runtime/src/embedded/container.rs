@@ -78,10 +78,6 @@ fn state(phase: &ContainerPhase) -> ContainerState {
     }
 }
 
-fn now_ns() -> i64 {
-    i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
-}
-
 /// Parses a signal such as `SIGTERM`, `TERM`, `15` or `RTMIN+3`. Returns SIGTERM if the name is invalid.
 fn signal_number(name: &str) -> i32 {
     let name = name.trim().to_ascii_uppercase();
@@ -463,7 +459,7 @@ impl EmbeddedRuntime {
     pub(super) fn record_exit(&self, record: &ContainerRecord, code: i32, lost: bool) -> ContainerPhase {
         let dir = self.paths.container(&record.id);
         let started: Option<bundle::StartRecord> = super::metadata::read(&dir.join(bundle::STARTED_FILE));
-        let exited = ExitRecord { code, at: now_ns(), oom_killed: false, start_error: None, lost };
+        let exited = ExitRecord { lost, ..ExitRecord::now(code) };
         if let Err(error) = write(&dir.join(bundle::EXITED_FILE), &exited) {
             tracing::warn!(container = record.id, %error, "cannot write the exit record of a container");
         }

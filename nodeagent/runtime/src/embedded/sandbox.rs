@@ -17,7 +17,7 @@ use nix::sched::CloneFlags;
 use super::metadata::{SandboxRecord, new_id, parent_cgroup};
 use super::user_namespace::{self, write_sysctl};
 use super::{EmbeddedRuntime, blocking, internal, network_error};
-use crate::shim::{bundle, sys_start_time};
+use crate::shim::{bundle, kill_if_running, sys_start_time};
 use network::{NetworkError, PodNetlink, docker_dns};
 
 impl From<&SandboxRecord> for SandboxStatus {
@@ -198,10 +198,8 @@ impl EmbeddedRuntime {
         let pause = record.pause;
         let pod_uid = record.pod_uid.clone();
         blocking(move || {
-            if let Some((pid, start)) = pause
-                && sys_start_time(pid) == Some(start)
-            {
-                let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
+            if let Some((pid, start)) = pause {
+                kill_if_running(pid, start);
             }
             for name in ["net", "ipc", "uts", "pid", "user"] {
                 netns::remove_pin(&pins.join(name)).map_err(internal("cannot unpin a namespace"))?;

@@ -241,6 +241,13 @@ pub struct ExitRecord {
     pub lost: bool,
 }
 
+impl ExitRecord {
+    /// Returns the record of a process that has just exited with `code`.
+    pub fn now(code: i32) -> ExitRecord {
+        ExitRecord { code, at: super::syscalls::now_ns(), oom_killed: false, start_error: None, lost: false }
+    }
+}
+
 /// Writes a record atomically.
 pub(crate) fn write<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
     let bytes = serde_json::to_vec(record).map_err(io::Error::other)?;

@@ -53,12 +53,9 @@ fn supervise(program: i32) -> ! {
 
 /// Reaps all exited children, and exits if `program` is among them.
 fn reap(program: i32) {
-    let mut status = 0;
-    // SAFETY: the status is valid during the call.
-    while let pid @ 1.. = unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) } {
+    while let Some((pid, code)) = syscalls::reap_child(0) {
         if pid == program {
-            let is_killed = libc::WIFSIGNALED(status);
-            fork::exit(if is_killed { 128 + libc::WTERMSIG(status) } else { libc::WEXITSTATUS(status) });
+            fork::exit(code);
         }
     }
 }

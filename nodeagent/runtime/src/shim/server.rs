@@ -346,20 +346,7 @@ impl ShimServer {
     }
 
     fn reap(&mut self) {
-        loop {
-            let mut wait_status = 0;
-            // SAFETY: waitpid with a valid status pointer.
-            let pid = unsafe { libc::waitpid(-1, &mut wait_status, libc::WNOHANG | libc::__WALL) };
-            if pid <= 0 {
-                return;
-            }
-
-            let code = if libc::WIFSIGNALED(wait_status) {
-                128 + libc::WTERMSIG(wait_status)
-            } else {
-                libc::WEXITSTATUS(wait_status)
-            };
-
+        while let Some((pid, code)) = syscalls::reap_child(libc::__WALL) {
             let Some(process) = self.processes.iter_mut().find(|process| process.pid == pid) else {
                 continue;
             };
@@ -398,13 +385,7 @@ impl ShimServer {
             if number == 0 {
                 self.log.finish(Stream::Stdout, syscalls::now_ns());
                 self.log.finish(Stream::Stderr, syscalls::now_ns());
-                let exited = ExitRecord {
-                    code,
-                    at: syscalls::now_ns(),
-                    oom_killed: oom_killed(&self.config),
-                    start_error: None,
-                    lost: false,
-                };
+                let exited = ExitRecord { oom_killed: oom_killed(&self.config), ..ExitRecord::now(code) };
                 self.record_exit(&exited);
             } else {
                 self.send_exit_code(ConnectionState::Exec(number), code);

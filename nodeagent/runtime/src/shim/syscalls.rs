@@ -131,6 +131,25 @@ pub fn start_time(pid: i32) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
+/// Kills the process that has this pid and this [`start_time`], unless it has exited.
+pub fn kill_if_running(pid: i32, start: u64) {
+    if start_time(pid) == Some(start) {
+        // Fails if it has exited meanwhile.
+        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
+    }
+}
+
+/// Reaps a child that has exited, without waiting. Returns its pid, and its exit code or 128 + signal. `flags` are further
+/// options of waitpid(2).
+pub fn reap_child(flags: libc::c_int) -> Option<(i32, i32)> {
+    let mut status = 0;
+    // SAFETY: the status is valid during the call.
+    let pid = unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG | flags) };
+    let code =
+        if libc::WIFSIGNALED(status) { 128 + libc::WTERMSIG(status) } else { libc::WEXITSTATUS(status) };
+    (pid > 0).then_some((pid, code))
+}
+
 /// Sets `oom_score_adj` of the calling process, as far as it is allowed to.
 pub fn set_oom_score_adj(value: i32) {
     // Lowering the value needs CAP_SYS_RESOURCE, which root does not have on every host.

@@ -77,18 +77,7 @@ impl ShimServer {
 
     /// Kills all processes of the container. Needed if it shares a PID namespace; otherwise the kernel does it.
     pub(super) fn kill_cgroup(&self) {
-        for dir in &self.config.cgroups {
-            // Also kills processes in cgroups that the container has made. Needs cgroup v2 and Linux 5.14.
-            if std::fs::write(dir.join("cgroup.kill"), "1").is_ok() {
-                continue;
-            }
-            for pid in std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default().lines() {
-                if let Ok(pid) = pid.parse::<i32>() {
-                    // SAFETY: kill takes integers.
-                    unsafe { libc::kill(pid, libc::SIGKILL) };
-                }
-            }
-        }
+        self.config.cgroups.iter().for_each(|dir| crate::cgroup::kill_processes(dir));
     }
 
     pub(super) fn start(&mut self) -> Result<i32, StartError> {
@@ -106,13 +95,7 @@ impl ShimServer {
                 };
                 // Some steps may have succeeded.
                 self.kill_cgroup();
-                let exited = ExitRecord {
-                    code: 128,
-                    at: syscalls::now_ns(),
-                    oom_killed: false,
-                    start_error: Some(error.to_string()),
-                    lost: false,
-                };
+                let exited = ExitRecord { start_error: Some(error.to_string()), ..ExitRecord::now(128) };
                 self.record_exit(&exited);
                 return Err(error);
             }
