@@ -106,9 +106,7 @@ impl ZygoteClient {
                 _ if !is_retry => {
                     let _ = running.child.try_wait();
                 }
-                Ok(_) => {
-                    return Err(io::Error::other("the zygote process, which starts the shims, has exited"));
-                }
+                Ok(_) => break,
                 Err(error) => return Err(error),
             }
         }

@@ -98,15 +98,9 @@ fn open(path: &PathBuf) -> io::Result<File> {
 }
 
 fn append_entry(out: &mut Vec<u8>, time: &str, stream: Stream, tag: u8, head: &[u8], tail: &[u8]) {
-    out.extend_from_slice(time.as_bytes());
-    out.push(b' ');
-    out.extend_from_slice(stream.name().as_bytes());
-    out.push(b' ');
-    out.push(tag);
-    out.push(b' ');
-    out.extend_from_slice(head);
-    out.extend_from_slice(tail);
-    out.push(b'\n');
+    for part in [time.as_bytes(), b" ", stream.name().as_bytes(), b" ", &[tag], b" ", head, tail, b"\n"] {
+        out.extend_from_slice(part);
+    }
 }
 
 /// Formats a Unix time in nanoseconds as RFC 3339 in UTC.

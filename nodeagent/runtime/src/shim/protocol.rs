@@ -70,9 +70,7 @@ pub fn put(out: &mut Vec<u8>, kind: FrameType, payload: &[u8]) {
 
 /// Encodes a request frame.
 pub fn request(kind: FrameType, body: &[u8]) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(1 + body.len());
-    payload.push(VERSION);
-    payload.extend_from_slice(body);
+    let payload = [&[VERSION][..], body].concat();
     let mut out = Vec::new();
     put(&mut out, kind, &payload);
     out

@@ -304,7 +304,6 @@ impl ShimServer {
             return;
         }
 
-        let Some(client) = self.clients.get_mut(index) else { return };
         if client.state == ConnectionState::Done {
             client.outbox.clear();
             return;

@@ -231,14 +231,11 @@ fn create(
 ) -> Result<Option<i32>, StartError> {
     set_oom_score_adj(config);
     mounts::mount_root(dir, config).map_err(StartError::step("mount the root file system"))?;
-    let joined = pid_namespace::open(&config.pid_namespace)
-        .and_then(|joined| match (&config.pid_namespace, &joined) {
-            (PidNamespace::Container(_), Some(init)) => {
-                pid_namespace::attach_procfs(init, &dir.join(bundle::PROCFS_DIR)).map(|()| joined)
-            }
-            _ => Ok(joined),
-        })
-        .map_err(StartError::step("open the PID namespace"))?;
+    let open_failed = StartError::step("open the PID namespace");
+    let joined = pid_namespace::open(&config.pid_namespace).map_err(open_failed)?;
+    if let (PidNamespace::Container(_), Some(init)) = (&config.pid_namespace, &joined) {
+        pid_namespace::attach_procfs(init, &dir.join(bundle::PROCFS_DIR)).map_err(open_failed)?;
+    }
     for volume in &config.image_volumes {
         mounts::mount_image_volume(volume, &config.layers_dir)
             .map_err(|cause| StartError::ImageVolume { reference: volume.reference.clone(), cause })?;

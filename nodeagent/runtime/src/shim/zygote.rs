@@ -1,6 +1,7 @@
 //! Zygote: small process that forks the shims. It exits when idle; the agent starts a new one on demand.
 
 use std::ffi::{OsStr, OsString};
+use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixListener;
@@ -43,16 +44,17 @@ pub fn run(cgroups: impl Iterator<Item = OsString>) -> ExitCode {
         };
         let Some((&kind, arguments)) = buffer[..length].split_first() else { continue };
         if let Err(error) = &prepared {
-            respond(&agent, format!("!cannot protect the shims from containers: {error}").as_bytes());
+            let error = io::Error::other(format!("cannot protect the shims from containers: {error}"));
+            respond(&agent, &Err(error));
             continue;
         }
         // SAFETY: this process has only one thread.
         match unsafe { fork::fork(false) } {
             Ok(Fork::Child) => fork::exit(serve_request(agent, kind, arguments, listener)),
-            Ok(Fork::Parent(pid)) if kind == SHIM => respond(&agent, pid.to_string().as_bytes()),
+            Ok(Fork::Parent(pid)) if kind == SHIM => respond(&agent, &Ok(pid)),
             // The child sends the response: the pid of the pause process.
             Ok(Fork::Parent(_)) => {}
-            Err(error) => respond(&agent, format!("!{error}").as_bytes()),
+            Err(error) => respond(&agent, &Err(error)),
         }
     }
 }
@@ -60,36 +62,28 @@ pub fn run(cgroups: impl Iterator<Item = OsString>) -> ExitCode {
 fn serve_request(agent: OwnedFd, kind: u8, arguments: &[u8], listener: Option<OwnedFd>) -> i32 {
     let mut paths = arguments.split(|byte| *byte == 0).map(|path| PathBuf::from(OsStr::from_bytes(path)));
     let path = paths.next().unwrap_or_default();
-    match (kind, listener) {
+    let outcome = match (kind, listener) {
         (SHIM, Some(listener)) => {
             drop(agent);
             // Occupies descriptor 0, so that no other file gets it: `ProcessIo::install` overwrites it.
             let _null = std::fs::File::open("/dev/null");
-            i32::from(server::run(&path, UnixListener::from(listener)).is_err())
+            return i32::from(server::run(&path, UnixListener::from(listener)).is_err());
         }
-        (PAUSE, _) => match pause::start(&path, &paths.collect::<Vec<_>>()) {
-            Ok(pid) => {
-                respond(&agent, pid.to_string().as_bytes());
-                0
-            }
-            Err(error) => {
-                respond(&agent, format!("!{error}").as_bytes());
-                1
-            }
-        },
-        _ => {
-            respond(&agent, b"!unknown request");
-            1
-        }
-    }
+        (PAUSE, _) => pause::start(&path, &paths.collect::<Vec<_>>()),
+        _ => Err(io::Error::other("unknown request")),
+    };
+
+    respond(&agent, &outcome);
+    i32::from(outcome.is_err())
 }
 
-fn respond(agent: &OwnedFd, text: &[u8]) {
+fn respond(agent: &OwnedFd, pid: &io::Result<i32>) {
+    let text = pid.as_ref().map_or_else(|error| format!("!{error}"), i32::to_string);
     // Fails only if the agent has exited.
-    let _ = syscalls::write_some(agent, text);
+    let _ = syscalls::write_some(agent, text.as_bytes());
 }
 
-fn prepare(cgroups: impl Iterator<Item = OsString>) -> std::io::Result<()> {
+fn prepare(cgroups: impl Iterator<Item = OsString>) -> io::Result<()> {
     let _ = nix::unistd::setsid();
     for dir in cgroups {
         // If this fails, the shims run in the agent's cgroup.
