@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cri::{CgroupResources, CpuPeriods, Device, RuntimeError};
+use cri::{CgroupResources, ContainerId, ContainerStats, CpuPeriods, Device, RuntimeError};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 
 pub use node::NodeResources;
@@ -47,19 +47,6 @@ enum CgroupVersion {
 struct Hierarchy {
     controllers: Vec<String>,
     mount_point: PathBuf,
-}
-
-/// CPU and memory usage of a cgroup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CgroupStats {
-    /// CPU time used since the cgroup was created.
-    pub cpu: Duration,
-    /// Time for which the CPU limit has stopped the cgroup.
-    pub throttled: Duration,
-    /// Periods of the CPU limit.
-    pub periods: CpuPeriods,
-    /// Used memory.
-    pub memory: MemoryUsage,
 }
 
 /// Error of creating or changing a cgroup.
@@ -244,21 +231,33 @@ impl CgroupManager {
             .unwrap_or_default()
     }
 
-    /// Returns the resource usage of a cgroup; zero for missing controllers.
-    pub fn usage(&self, path: &str) -> CgroupStats {
+    /// Changes a file of a cgroup. The error has the kind `NotFound` if the controller is missing.
+    fn write_file(&self, controller: &str, path: &str, file: &str, value: &str) -> io::Result<()> {
+        let dir = self.dir_of(controller, path).ok_or(io::ErrorKind::NotFound)?;
+        tree::write(&dir.join(file), value)
+    }
+
+    /// Returns the resource usage of the container with the cgroup `path`; zero for missing controllers.
+    pub fn usage(&self, id: ContainerId, path: &str) -> ContainerStats {
         let stat = self.read_file("cpu", path, "cpu.stat");
-        let (cpu, throttled) = match self.version {
-            CgroupVersion::V1(_) => {
-                (self.cpu_time(path), Duration::from_nanos(field(&stat, "throttled_time")))
-            }
-            CgroupVersion::V2(_) => (
-                Duration::from_micros(field(&stat, "usage_usec")),
-                Duration::from_micros(field(&stat, "throttled_usec")),
-            ),
+        let cpu_throttled = match self.version {
+            CgroupVersion::V1(_) => Duration::from_nanos(field(&stat, "throttled_time")),
+            CgroupVersion::V2(_) => Duration::from_micros(field(&stat, "throttled_usec")),
         };
-        let periods =
-            CpuPeriods { total: field(&stat, "nr_periods"), throttled: field(&stat, "nr_throttled") };
-        CgroupStats { cpu, throttled, periods, memory: self.memory_usage(path) }
+        let memory = self.memory_usage(path);
+
+        ContainerStats {
+            id,
+            cpu_usage: self.cpu_time(path),
+            cpu_throttled,
+            cpu_periods: CpuPeriods {
+                total: field(&stat, "nr_periods"),
+                throttled: field(&stat, "nr_throttled"),
+            },
+            memory_working_set_bytes: memory.working_set,
+            memory_usage_bytes: memory.total,
+            memory_rss_bytes: memory.rss,
+        }
     }
 
     fn cpu_time(&self, path: &str) -> Duration {

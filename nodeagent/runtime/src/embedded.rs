@@ -301,6 +301,14 @@ impl EmbeddedRuntime {
         self.state.lock()
     }
 
+    /// Returns the id and the cgroup of each running container.
+    fn running_cgroups(&self) -> Vec<(String, String)> {
+        let state = self.lock();
+        let running =
+            state.containers.values().filter(|it| matches!(it.phase, ContainerPhase::Running { .. }));
+        running.map(|it| (it.record.id.clone(), it.record.cgroup_path.clone())).collect()
+    }
+
     /// Wakes tasks that wait for a container and reports the change to the agent.
     fn notify_changed(&self, pod_uid: &str) {
         self.changes.send_modify(|count| *count += 1);
@@ -434,33 +442,10 @@ impl ContainerRuntime for EmbeddedRuntime {
     }
 
     fn stats(&self) -> RuntimeFuture<'_, Vec<ContainerStats>> {
-        let running: Vec<(String, String)> = self
-            .lock()
-            .containers
-            .values()
-            .filter(|container| matches!(container.phase, ContainerPhase::Running { .. }))
-            .map(|container| (container.record.id.clone(), container.record.cgroup_path.clone()))
-            .collect();
-
+        let running = self.running_cgroups();
         let cgroups = self.cgroups.clone();
-        blocking(move || {
-            Ok(running
-                .into_iter()
-                .map(|(id, path)| {
-                    let usage = cgroups.usage(&path);
-                    ContainerStats {
-                        id: ContainerId(id),
-                        cpu_usage: usage.cpu,
-                        cpu_throttled: usage.throttled,
-                        cpu_periods: usage.periods,
-                        memory_working_set_bytes: usage.memory.working_set,
-                        memory_usage_bytes: usage.memory.total,
-                        memory_rss_bytes: usage.memory.rss,
-                    }
-                })
-                .collect())
-        })
-        .boxed()
+        let usage = move |(id, path): (String, String)| cgroups.usage(ContainerId(id), &path);
+        blocking(move || Ok(running.into_iter().map(usage).collect())).boxed()
     }
 
     fn metrics(&self) -> RuntimeFuture<'_, Vec<cri::metrics::CgroupMetrics>> {

@@ -73,20 +73,11 @@ impl CgroupManager {
     }
 
     fn apply(&self, path: &str, setting: &Setting) -> Result<(), CgroupError> {
-        let outcome = match self.dir_of(setting.controller, path) {
-            Some(dir) => tree::write(&dir.join(setting.file), &setting.value),
-            None => Err(io::ErrorKind::NotFound.into()),
-        };
-        match outcome {
-            Ok(()) => Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => match setting.is_default {
-                true => Ok(()),
-                false => Err(CgroupError::MissingController {
-                    limit: setting.limit,
-                    controller: setting.controller,
-                }),
-            },
-            Err(error) => Err(rejected(setting.limit, &setting.value, error)),
+        let Setting { limit, controller, file, ref value, is_default } = *setting;
+        match self.write_file(controller, path, file, value) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(rejected(limit, value, error)),
+            Err(_) if !is_default => Err(CgroupError::MissingController { limit, controller }),
+            _ => Ok(()),
         }
     }
 }

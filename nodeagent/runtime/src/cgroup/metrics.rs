@@ -19,11 +19,10 @@ impl CgroupManager {
             CgroupVersion::V1(_) => read_v1(read),
             CgroupVersion::V2(_) => read_v2(read),
         };
-        let usage = self.usage(path);
         CgroupMetrics {
             cgroup: path.to_owned(),
-            cpu_usage: usage.cpu,
-            memory_working_set: usage.memory.working_set,
+            cpu_usage: self.cpu_time(path),
+            memory_working_set: self.working_set(path),
             threads: number(&read("pids.current")),
             disks: metrics.disks.into_iter().map(|(numbers, disk)| (device_path(numbers), disk)).collect(),
             ..metrics

@@ -1,10 +1,9 @@
 //! Limits for the number of processes, so that no pod can use up those of the host.
 
 use std::fs;
-use std::io;
 use std::path::Path;
 
-use super::{CgroupManager, below, tree};
+use super::{CgroupManager, below};
 
 /// Share of the host's processes that one pod may have, like a systemd unit (`DefaultTasksMax`).
 const POD_PERCENT: i64 = 15;
@@ -19,17 +18,12 @@ impl CgroupManager {
     pub fn limit_processes(&self, cgroup_root: &str) -> Option<i64> {
         let max = self.max_processes()?;
         let shared = cgroup_root.trim_start_matches('/').split('/').next().unwrap_or_default();
-        let outcome = match self.dir_of("pids", shared) {
-            Some(dir) => tree::write(&dir.join(FILE), &percent(max, ALL_PERCENT).to_string()),
-            None => Err(io::ErrorKind::NotFound.into()),
-        };
-        match outcome {
-            Ok(()) => Some(percent(max, POD_PERCENT)),
-            Err(error) => {
-                tracing::warn!(%error, "cannot limit the number of processes in pods");
-                None
-            }
+        if let Err(error) = self.write_file("pids", shared, FILE, &percent(max, ALL_PERCENT).to_string()) {
+            tracing::warn!(%error, "cannot limit the number of processes in pods");
+            return None;
         }
+
+        Some(percent(max, POD_PERCENT))
     }
 
     /// Returns how many processes and threads this host can have. Inside a container, that is the container's limit.

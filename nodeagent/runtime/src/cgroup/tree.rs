@@ -134,11 +134,9 @@ pub(super) fn remove(dir: &Path) -> io::Result<()> {
         }
     }
     for _ in 0..200 {
-        match fs::remove_dir(dir) {
-            Ok(()) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        match hostfile::ignore_not_found(fs::remove_dir(dir)) {
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}
-            Err(error) => return Err(error),
+            outcome => return outcome,
         }
         kill(dir);
         std::thread::sleep(Duration::from_millis(5));

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use cri::RuntimeError;
 use cri::metrics::{CgroupMetrics, InterfaceMetrics, TrafficMetrics};
 
-use super::metadata::ContainerPhase;
 use super::{EmbeddedRuntime, blocking};
 
 impl EmbeddedRuntime {
@@ -36,14 +35,11 @@ impl EmbeddedRuntime {
     /// Returns id, cgroup and own network namespace of everything that has metrics.
     fn metric_sources(&self) -> Vec<(String, String, Option<PathBuf>)> {
         let mut sources = vec![(String::new(), self.node_cgroup(), None)];
-        let state = self.lock();
-        for sandbox in state.sandboxes.values().filter(|sandbox| sandbox.ready) {
+        for sandbox in self.lock().sandboxes.values().filter(|sandbox| sandbox.ready) {
             let netns = (!sandbox.host_network).then(|| self.paths.sandbox(&sandbox.id).join("ns/net"));
             sources.push((sandbox.id.clone(), sandbox.cgroup_path.clone(), netns));
         }
-        let running =
-            state.containers.values().filter(|it| matches!(it.phase, ContainerPhase::Running { .. }));
-        sources.extend(running.map(|it| (it.record.id.clone(), it.record.cgroup_path.clone(), None)));
+        sources.extend(self.running_cgroups().into_iter().map(|(id, cgroup)| (id, cgroup, None)));
         sources
     }
 }
