@@ -267,20 +267,18 @@ impl EmbeddedRuntime {
     }
 
     async fn release_sandboxes(&self, keep_containers: bool) {
-        if !keep_containers {
-            let ids: Vec<String> = self.lock().sandboxes.keys().cloned().collect();
-            let stops = ids.iter().map(|id| self.stop_sandbox_inner(id));
-            for outcome in futures::future::join_all(stops).await {
-                if let Err(error) = outcome {
-                    tracing::warn!(%error, "cannot stop a sandbox");
-                }
-            }
+        if keep_containers {
+            return self.zygote.stop();
         }
 
-        self.zygote.stop();
-        if keep_containers {
-            return;
+        let ids: Vec<String> = self.lock().sandboxes.keys().cloned().collect();
+        let stops = ids.iter().map(|id| self.stop_sandbox_inner(id));
+        for outcome in futures::future::join_all(stops).await {
+            if let Err(error) = outcome {
+                tracing::warn!(%error, "cannot stop a sandbox");
+            }
         }
+        self.zygote.stop();
 
         if let Err(error) = self.network.remove().await {
             tracing::warn!(%error, "cannot remove the pod network");
@@ -299,6 +297,20 @@ impl EmbeddedRuntime {
 
     fn lock(&self) -> MutexGuard<'_, RuntimeState> {
         self.state.lock()
+    }
+
+    fn is_running(&self, id: &str) -> bool {
+        self.lock().containers.get(id).is_some_and(|it| matches!(it.phase, ContainerPhase::Running { .. }))
+    }
+
+    /// Returns the ids of the containers whose records match.
+    fn container_ids(&self, matches: impl Fn(&ContainerRecord) -> bool) -> Vec<String> {
+        self.lock()
+            .containers
+            .values()
+            .filter(|it| matches(&it.record))
+            .map(|it| it.record.id.clone())
+            .collect()
     }
 
     /// Returns the id and the cgroup of each running container.
@@ -515,9 +527,8 @@ impl ContainerRuntime for EmbeddedRuntime {
                 return Ok(Some(root_fs::pause_image()));
             }
             let found = self.config.images.find_or_pack(reference).await;
-            found
-                .map(|record| record.map(|record| record.status(reference)))
-                .map_err(|error| error.into_runtime(reference))
+            let record = found.map_err(|error| error.into_runtime(reference))?;
+            Ok(record.map(|record| record.status(reference)))
         }
         .boxed()
     }

@@ -62,16 +62,7 @@ impl EmbeddedRuntime {
 
     /// Removes the containers of all commands. The builds of a previous agent have ended with it.
     pub(super) async fn remove_build_steps(&self) {
-        let ids: Vec<String> = {
-            let state = self.lock();
-            state
-                .containers
-                .values()
-                .filter(|it| it.record.is_build_step)
-                .map(|it| it.record.id.clone())
-                .collect()
-        };
-        for id in ids {
+        for id in self.container_ids(|record| record.is_build_step) {
             self.remove_step(&id).await;
         }
     }

@@ -476,9 +476,8 @@ impl EmbeddedRuntime {
                 let exit_code = shim_client::wait(&dir).await;
                 let Some(this) = this.upgrade() else { return };
                 this.update_phase(&id, exit_code);
-                match this.container(&id) {
-                    Ok(container) if matches!(container.phase, ContainerPhase::Running { .. }) => {}
-                    _ => break,
+                if !this.is_running(&id) {
+                    break;
                 }
                 drop(this);
                 // A killed shim closes its socket shortly before its process disappears: check again.

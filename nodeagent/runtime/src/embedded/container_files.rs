@@ -26,10 +26,9 @@ impl EmbeddedRuntime {
 
     /// Returns the id of a container that has the image with this id as its own or as a volume.
     pub fn container_with_image(&self, id: &str) -> Option<String> {
-        let state = self.lock();
-        let mut records = state.containers.values().map(|container| &container.record);
-        let found = records.find(|it| it.image_id == id || it.volume_images.iter().any(|image| image == id));
-        found.map(|record| record.id.clone())
+        let has_image =
+            |it: &ContainerRecord| it.image_id == id || it.volume_images.iter().any(|image| image == id);
+        self.container_ids(has_image).into_iter().next()
     }
 
     async fn find_container_files(

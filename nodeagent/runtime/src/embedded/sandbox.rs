@@ -182,7 +182,7 @@ impl EmbeddedRuntime {
     /// Kills the sandbox's containers and removes its namespaces and network.
     pub(super) async fn stop_sandbox_inner(&self, id: &str) -> Result<(), RuntimeError> {
         let Some(record) = self.lock().sandboxes.get(id).cloned() else { return Ok(()) };
-        let containers = self.container_ids(id);
+        let containers = self.container_ids(|it| it.sandbox == id);
         let stops = containers.iter().map(|id| self.stop_container_inner(id, std::time::Duration::ZERO));
         for outcome in futures::future::join_all(stops).await {
             outcome?;
@@ -227,7 +227,7 @@ impl EmbeddedRuntime {
     /// Stops and removes a sandbox and its containers.
     pub(super) async fn remove_sandbox_inner(&self, id: &str) -> Result<(), RuntimeError> {
         self.stop_sandbox_inner(id).await?;
-        for container in self.container_ids(id) {
+        for container in self.container_ids(|it| it.sandbox == id) {
             self.remove_container_inner(&container).await?;
         }
         let Some(record) = self.lock().sandboxes.get(id).cloned() else { return Ok(()) };
@@ -274,12 +274,6 @@ impl EmbeddedRuntime {
         if let Err(error) = updated.await {
             tracing::warn!(%error, "cannot set the CPU weights of the QoS classes");
         }
-    }
-
-    fn container_ids(&self, sandbox: &str) -> Vec<String> {
-        let state = self.lock();
-        let containers = state.containers.values().filter(|container| container.record.sandbox == sandbox);
-        containers.map(|container| container.record.id.clone()).collect()
     }
 
     /// Returns a sandbox's record, or an error if it is not ready.

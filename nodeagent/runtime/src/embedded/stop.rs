@@ -67,18 +67,7 @@ impl EmbeddedRuntime {
     /// Waits until a container has exited. Returns false after the timeout.
     pub(super) async fn wait_for_exit(&self, id: &str, timeout: Duration) -> bool {
         let mut changes = self.changes.subscribe();
-        let exited = async {
-            loop {
-                changes.borrow_and_update();
-                match self.container(id) {
-                    Ok(container) if matches!(container.phase, ContainerPhase::Running { .. }) => {}
-                    _ => return,
-                }
-                if changes.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
+        let exited = changes.wait_for(|_| !self.is_running(id));
         tokio::time::timeout(timeout, exited).await.is_ok()
     }
 
