@@ -117,13 +117,11 @@ pub fn capabilities(config: &ContainerConfig) -> Result<u64, RuntimeError> {
     let add = mask(&config.security.capabilities_add)?;
     let default =
         DEFAULT_CAPABILITIES.iter().filter_map(|name| capability(name)).fold(0, |m, bit| m | 1u64 << bit);
-    let explicit_drop =
-        config.security.capabilities_drop.iter().any(|name| !name.eq_ignore_ascii_case("ALL"));
     // Capabilities added by name override `drop: [ALL]`; capabilities dropped by name override `add: [ALL]`.
     let kept = (default & !drop) | add;
     let named = config.security.capabilities_drop.iter().filter(|name| !name.eq_ignore_ascii_case("ALL"));
     let named: Vec<String> = named.cloned().collect();
-    Ok(if explicit_drop && add == all { kept & !mask(&named)? } else { kept })
+    Ok(if add == all { kept & !mask(&named)? } else { kept })
 }
 
 /// Builds the process spec of a container.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -36,13 +35,6 @@ impl From<&SandboxRecord> for SandboxStatus {
     }
 }
 
-/// Settings of a new sandbox that are not in its record.
-struct SandboxOptions {
-    resources: CgroupResources,
-    sysctls: BTreeMap<String, String>,
-    docker_dns: Option<Ipv4Addr>,
-}
-
 /// Netlink socket in the pod's network namespace, and pid and start time of the pause process.
 type SandboxHandles = (Option<PodNetlink>, Option<(i32, u64)>);
 
@@ -55,23 +47,17 @@ impl EmbeddedRuntime {
         if !config.host_network && !self.network.is_ready().await {
             return Err(network_error(NetworkError::NoPodCidr));
         }
-        let options = SandboxOptions {
-            resources: config.resources.clone(),
-            sysctls: config.sysctls.clone(),
-            docker_dns: config.docker_dns.filter(|_| !config.host_network),
-        };
         let root = &self.config.cgroup_root;
-        let previous_ips = config.previous_ips.clone();
-        let mut record = SandboxRecord::new(new_id(), config, root, &self.boot_id, Timestamp::now());
+        let mut record = SandboxRecord::new(new_id(), config.clone(), root, &self.boot_id, Timestamp::now());
         if record.host_network {
             if let Some(hook) = self.network_hook.get() {
                 hook.admit_host_network()?;
             }
             record.netns = self.config.netns.clone();
         } else {
-            record.ips = self.allocate_ips(&record, &previous_ips).await?;
+            record.ips = self.allocate_ips(&record, &config.previous_ips).await?;
         }
-        match self.create_sandbox(record.clone(), options).await {
+        match self.create_sandbox(record.clone(), config).await {
             Ok(record) => {
                 let status = SandboxStatus::from(&record);
                 self.lock().sandboxes.insert(record.id.clone(), record);
@@ -91,12 +77,12 @@ impl EmbeddedRuntime {
     async fn create_sandbox(
         &self,
         mut record: SandboxRecord,
-        options: SandboxOptions,
+        config: SandboxConfig,
     ) -> Result<SandboxRecord, RuntimeError> {
         let this = self.shared()?;
         let runtime = tokio::runtime::Handle::current();
         let prepared = record.clone();
-        let (socket, pause) = blocking(move || this.create_namespaces(&prepared, &options, &runtime)).await?;
+        let (socket, pause) = blocking(move || this.create_namespaces(&prepared, &config, &runtime)).await?;
         record.pause = pause;
         if let Some(socket) = socket {
             if let Some(hook) = self.network_hook.get() {
@@ -114,14 +100,14 @@ impl EmbeddedRuntime {
     fn create_namespaces(
         &self,
         record: &SandboxRecord,
-        options: &SandboxOptions,
+        config: &SandboxConfig,
         runtime: &tokio::runtime::Handle,
     ) -> Result<SandboxHandles, RuntimeError> {
         let dir = self.paths.sandbox(&record.id);
         fs::create_dir_all(dir.join("ns")).map_err(internal("cannot create the sandbox directory"))?;
         // Save the record first, so that a restarted agent finds the leftovers after a crash.
         self.paths.save_sandbox(record).map_err(internal("cannot save the sandbox"))?;
-        self.cgroups.create(&record.cgroup_path, &options.resources)?;
+        self.cgroups.create(&record.cgroup_path, &config.resources)?;
         if !record.host_ipc {
             let owner = record.user_namespace.map_or(0, |ids| ids.host_id);
             mount_shm(&dir.join("shm"), owner).map_err(internal("cannot mount shared memory"))?;
@@ -146,7 +132,7 @@ impl EmbeddedRuntime {
                         tracing::debug!(path, %error, "cannot set a default sysctl of a pod");
                     }
                 }
-                for (name, value) in &options.sysctls {
+                for (name, value) in &config.sysctls {
                     let path = sysctls::safe_sysctl_path(name, record.host_network).ok_or_else(|| {
                         std::io::Error::other(format!("sysctl {name} may not be set by a pod"))
                     })?;
@@ -154,7 +140,8 @@ impl EmbeddedRuntime {
                         std::io::Error::new(error.kind(), format!("sysctl {name}: {error}"))
                     })?;
                 }
-                options.docker_dns.map_or(Ok(()), docker_dns::redirect).map_err(std::io::Error::other)?;
+                let dns_server = config.docker_dns.filter(|_| !record.host_network);
+                dns_server.map_or(Ok(()), docker_dns::redirect).map_err(std::io::Error::other)?;
                 (!record.host_network).then(|| PodNetlink::open(runtime)).transpose()
             };
             let created = match record.user_namespace {
