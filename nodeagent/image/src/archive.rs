@@ -197,29 +197,17 @@ impl ExtractedArchive {
         let digests = tags.iter().map(|tag| tag.with_digest(&digest)).collect();
         let tags = tags.iter().map(QualifiedName::to_string).collect();
         let manifest = Some(digest.to_string());
-        let record =
-            image_record(store, config, configuration, layer_names, ImageNames { tags, digests, manifest })?;
-        store.register(ImageRecord { local: true, ..record })
+        let record = image_record(store, config, configuration, layer_names)?;
+        store.register(ImageRecord { tags, digests, manifest, local: true, ..record })
     }
 }
 
-/// Names of an image.
-pub struct ImageNames {
-    /// References as `name:tag`.
-    pub tags: Vec<String>,
-    /// References as `name@digest`.
-    pub digests: Vec<String>,
-    /// Digest of the manifest.
-    pub manifest: Option<String>,
-}
-
-/// Creates the record of an image whose layers are already unpacked.
+/// Creates the record of an image whose layers are already unpacked. It has no names and no manifest yet.
 pub fn image_record(
     store: &ImageStore,
     config: &[u8],
     configuration: manifest::ConfigFile,
     layers: Vec<String>,
-    image_names: ImageNames,
 ) -> Result<ImageRecord, ImageError> {
     let id = store.content.put_blob(config)?;
     let mut size = config.len() as u64;
@@ -228,16 +216,7 @@ pub fn image_record(
             .map_err(ImageError::io("determine the size of a layer"))?;
     }
     let layers = if layers.is_empty() { vec![EMPTY_LAYER.to_owned()] } else { layers };
-    Ok(ImageRecord {
-        id,
-        manifest: image_names.manifest,
-        tags: image_names.tags,
-        digests: image_names.digests,
-        layers,
-        size,
-        run: configuration.config,
-        ..ImageRecord::default()
-    })
+    Ok(ImageRecord { id, layers, size, run: configuration.config, ..ImageRecord::default() })
 }
 
 /// Returns the full name of an image in an archive. Only the cluster's registry can say what its names refer to.

@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use oci::{Descriptor, Digest, QualifiedName};
 use tokio::sync::{SemaphorePermit, watch};
 
-use crate::archive::{self, ImageNames};
+use crate::archive;
 use crate::content_store::{ContentStore, LayerLock};
 use crate::repository::{self, Repository, ResolvedImage, Source, blocking};
 use crate::{ImageError, ImageRecord, ImageStore, Owner};
@@ -75,13 +75,9 @@ async fn pull_from(
         (0..layers.len()).map(|index| pull.pull(index, &diff_ids[index], &image.layers[index])).collect();
     fetches.try_collect::<()>().await?;
 
-    let names = ImageNames {
-        tags: if requested.digest.is_some() { Vec::new() } else { vec![requested.to_string()] },
-        digests: vec![requested.with_digest(&image.digest)],
-        manifest: None,
-    };
+    let requested = requested.clone();
     let store = Arc::clone(store);
-    blocking(move || register(&store, &repository, owner, image, layers, names)).await
+    blocking(move || register(&store, &repository, owner, image, layers, &requested)).await
 }
 
 /// Adds the record of an image whose layers are unpacked. Blocks.
@@ -91,10 +87,13 @@ fn register(
     owner: Option<Owner>,
     image: ResolvedImage,
     layers: Vec<String>,
-    names: ImageNames,
+    requested: &QualifiedName,
 ) -> Result<Arc<ImageRecord>, ImageError> {
-    let names = ImageNames { manifest: Some(store.content.put_blob(&image.manifest)?), ..names };
-    let mut record = archive::image_record(store, &image.config, image.configuration, layers, names)?;
+    let manifest = store.content.put_blob(&image.manifest)?;
+    let mut record = archive::image_record(store, &image.config, image.configuration, layers)?;
+    record.manifest = Some(manifest);
+    record.tags.extend(requested.digest.is_none().then(|| requested.to_string()));
+    record.digests.push(requested.with_digest(&image.digest));
 
     if let Some(owner) = owner {
         let id = ContentStore::image_id(&owner, &Digest::of(&image.config)).to_string();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use oci::{ARCHITECTURE, Digest, RootFs};
 use sha2::{Digest as _, Sha256};
 
-use crate::archive::{ImageNames, image_record};
+use crate::archive::image_record;
 use crate::content_store::ContentStore;
 use crate::manifest::{self, ConfigFile, ImageConfig};
 use crate::{ImageError, ImageRecord, ImageStore, reference, unpack};
@@ -68,12 +68,13 @@ pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecor
     let manifest = manifest::encode(&config, [(diff_id.clone(), 0)])?;
     let digests = vec![tag.with_digest(&Digest::of(&manifest))];
     let manifest = store.content.put_blob(&manifest)?;
-    let names = ImageNames { tags: vec![tag.to_string()], digests, manifest: Some(manifest) };
-    let record = image_record(store, &config, configuration, vec![layer], names)?;
+    let record = image_record(store, &config, configuration, vec![layer])?;
     store.register(ImageRecord {
+        tags: vec![tag.to_string()],
+        digests,
+        manifest: Some(manifest),
         packed_from: Some(format!("{fingerprint} {diff_id}")),
         local: true,
-        unpinned: false,
         ..record
     })
 }
