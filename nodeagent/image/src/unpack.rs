@@ -201,14 +201,10 @@ impl LayerWriter {
         {
             return fd.try_clone();
         }
-        let fd = self.open_dir(path)?;
+        let mut left = MAX_MISSING_PARENTS;
+        let fd = self.create_dir(path, &mut left)?;
         self.last = Some((path.to_owned(), fd.try_clone()?));
         Ok(fd)
-    }
-
-    fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
-        let mut left = MAX_MISSING_PARENTS;
-        self.create_dir(path, &mut left)
     }
 
     fn create_dir(&self, path: &Path, left: &mut usize) -> io::Result<OwnedFd> {
@@ -279,12 +275,11 @@ impl LayerWriter {
                 Err(error) => return Err(error.into()),
             },
             Symlink => {
-                let target = entry.link_name()?.ok_or_else(|| invalid_entry("link without target"))?;
-                rustix::fs::symlinkat(&*target, &parent, &name)?;
+                rustix::fs::symlinkat(link_target(entry)?, &parent, &name)?;
                 self.last = None;
             }
-            Link => return self.hard_link(entry, &parent, &name),
-            Char | Block | Fifo => create_special_file(entry, &parent, &name, kind, metadata.mode)?,
+            Link => return self.hard_link(&link_target(entry)?, &parent, &name),
+            Char | Block | Fifo => create_special_file(entry.header(), &parent, &name, metadata.mode)?,
             Regular | Continuous | GNUSparse => {
                 let flags =
                     OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -317,14 +312,8 @@ impl LayerWriter {
         Ok(())
     }
 
-    fn hard_link<R: Read>(
-        &mut self,
-        entry: &tar::Entry<'_, R>,
-        parent: &OwnedFd,
-        name: &OsStr,
-    ) -> io::Result<()> {
-        let target = entry.link_name()?.ok_or_else(|| invalid_entry("link without target"))?;
-        let (dir, file) = split_path(&target)?.ok_or_else(|| invalid_entry("link to the root"))?;
+    fn hard_link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+        let (dir, file) = split_path(target)?.ok_or_else(|| invalid_entry("link to the root"))?;
         let dir = match lower_layers::find(&self.layers, &dir.join(&file))? {
             Some((dir, _)) => dir,
             // The path may contain symlinks of this layer.
@@ -354,7 +343,7 @@ impl LayerWriter {
             set_attribute(parent, name, OsStr::from_bytes(attribute), value)?;
         }
         if kind != tar::EntryType::Directory {
-            set_time(parent, name, metadata.mtime)?;
+            rustix::fs::utimensat(parent, name, &times(metadata.mtime), AtFlags::SYMLINK_NOFOLLOW)?;
         }
         Ok(())
     }
@@ -391,6 +380,10 @@ fn inherit_metadata(dir: &OwnedFd, lower: Option<rustix::fs::Stat>) -> io::Resul
     Ok(rustix::fs::fchmod(dir, Mode::from_raw_mode(lower.map_or(0o755, |stat| stat.st_mode)))?)
 }
 
+fn link_target<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<PathBuf> {
+    Ok(entry.link_name()?.ok_or_else(|| invalid_entry("link without target"))?.into_owned())
+}
+
 /// Hides the content that a directory has in lower layers.
 fn make_opaque(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     let dir = rustix::fs::openat(parent, name, DIRECTORY, Mode::empty())?;
@@ -400,10 +393,6 @@ fn make_opaque(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
 fn times(seconds: i64) -> Timestamps {
     let time = Timespec { tv_sec: seconds, tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
-}
-
-fn set_time(parent: &OwnedFd, name: &OsStr, seconds: i64) -> io::Result<()> {
-    Ok(rustix::fs::utimensat(parent, name, &times(seconds), AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 fn is_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<bool> {
@@ -434,31 +423,17 @@ fn create_whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result
     }
 }
 
-fn create_special_file<R: Read>(
-    entry: &tar::Entry<'_, R>,
-    parent: &OwnedFd,
-    name: &OsStr,
-    kind: tar::EntryType,
-    mode: u32,
-) -> io::Result<()> {
-    let header = entry.header();
-    let (file_type, device) = match kind {
+fn create_special_file(header: &tar::Header, parent: &OwnedFd, name: &OsStr, mode: u32) -> io::Result<()> {
+    let device = || -> io::Result<_> {
+        let major = or_zero_if_blank(&header.as_bytes()[DEVICE_MAJOR], || header.device_major())?;
+        let minor = or_zero_if_blank(&header.as_bytes()[DEVICE_MINOR], || header.device_minor())?;
+        Ok(rustix::fs::makedev(major.unwrap_or(0), minor.unwrap_or(0)))
+    };
+    let (file_type, device) = match header.entry_type() {
         // Some archives have no device numbers for a FIFO.
         tar::EntryType::Fifo => (FileType::Fifo, 0),
-        _ => {
-            let number = |field, read: fn(&tar::Header) -> io::Result<Option<u32>>| {
-                Ok::<u32, io::Error>(
-                    or_zero_if_blank(&header.as_bytes()[field], || read(header))?.unwrap_or(0),
-                )
-            };
-            let major = number(DEVICE_MAJOR, tar::Header::device_major)?;
-            let minor = number(DEVICE_MINOR, tar::Header::device_minor)?;
-            let file_type = match kind {
-                tar::EntryType::Char => FileType::CharacterDevice,
-                _ => FileType::BlockDevice,
-            };
-            (file_type, rustix::fs::makedev(major, minor))
-        }
+        tar::EntryType::Char => (FileType::CharacterDevice, device()?),
+        _ => (FileType::BlockDevice, device()?),
     };
     Ok(rustix::fs::mknodat(parent, name, file_type, Mode::from_raw_mode(mode), device)?)
 }
