@@ -118,57 +118,47 @@ impl BlobStore {
     }
 
     /// Adds a small blob to a namespace, and returns its digest when it is on disk.
-    pub fn put<'a>(
-        self: &'a Arc<Self>,
-        namespace: &'a str,
-        bytes: &'a [u8],
-    ) -> BoxFuture<'a, Result<Digest, BlobError>> {
-        Box::pin(async move {
-            let namespace = namespace.to_owned();
-            let bytes = bytes.to_vec();
-            self.blocking(move |store| {
-                let digest = Digest::of(&bytes);
-                let mut writer = store.write_blob(&namespace, bytes.len() as u64)?;
-                writer.write(&bytes)?;
-                writer.commit(&digest).map(|_| digest)
-            })
-            .await
-        })
+    pub fn put(self: &Arc<Self>, namespace: &str, bytes: &[u8]) -> BoxFuture<'_, Result<Digest, BlobError>> {
+        let namespace = namespace.to_owned();
+        let bytes = bytes.to_vec();
+        Box::pin(self.blocking(move |store| {
+            let digest = Digest::of(&bytes);
+            let mut writer = store.write_blob(&namespace, bytes.len() as u64)?;
+            writer.write(&bytes)?;
+            writer.commit(&digest).map(|_| digest)
+        }))
     }
 
     /// Adds a file to a namespace, unless that has the blob. It is verified and synced. The caller may delete the file
     /// afterwards, but must not write to it: the blob is a hard link if possible.
-    pub fn import<'a>(
-        self: &'a Arc<Self>,
-        namespace: &'a str,
-        digest: &'a Digest,
-        file: &'a Path,
-    ) -> BoxFuture<'a, Result<(), BlobError>> {
-        Box::pin(async move {
-            let namespace = namespace.to_owned();
-            let digest = digest.clone();
-            let file = file.to_owned();
+    pub fn import(
+        self: &Arc<Self>,
+        namespace: &str,
+        digest: &Digest,
+        file: &Path,
+    ) -> BoxFuture<'_, Result<(), BlobError>> {
+        let namespace = namespace.to_owned();
+        let digest = digest.clone();
+        let file = file.to_owned();
 
-            self.blocking(move |store| {
-                let size = fs::metadata(&file).map_err(BlobError::Io)?.len();
-                match store.touch(&namespace, &digest) {
-                    Ok(stored) if stored == size => return Ok(()),
-                    Ok(_) | Err(BlobError::NotFound) => {}
-                    Err(error) => return Err(error),
-                }
+        Box::pin(self.blocking(move |store| {
+            let size = fs::metadata(&file).map_err(BlobError::Io)?.len();
+            match store.touch(&namespace, &digest) {
+                Ok(stored) if stored == size => return Ok(()),
+                Ok(_) | Err(BlobError::NotFound) => {}
+                Err(error) => return Err(error),
+            }
 
-                // Copy the file only if it cannot be linked.
-                let temp_path = store.temp_path()?;
-                if fs::hard_link(&file, temp_path.path()).is_err() {
-                    disk_space::check(File::open(&store.dir)?, size)?;
-                    fs::copy(&file, temp_path.path())?;
-                }
+            // Copy the file only if it cannot be linked.
+            let temp_path = store.temp_path()?;
+            if fs::hard_link(&file, temp_path.path()).is_err() {
+                disk_space::check(File::open(&store.dir)?, size)?;
+                fs::copy(&file, temp_path.path())?;
+            }
 
-                let actual = blob_file::digest_of(File::open(temp_path.path())?)?;
-                store.commit(temp_path.path(), &store.blobs_dir(&namespace)?, &digest, actual)
-            })
-            .await
-        })
+            let actual = blob_file::digest_of(File::open(temp_path.path())?)?;
+            store.commit(temp_path.path(), &store.blobs_dir(&namespace)?, &digest, actual)
+        }))
     }
 
     /// Runs file operations on another thread.

@@ -294,10 +294,7 @@ impl ImageStore {
 
         // Pulls with different credentials are separate, because the registry may respond differently.
         let key = (name.to_string(), auth.clone());
-        let cell = {
-            let mut pulls = self.pulls.lock();
-            Arc::clone(pulls.entry(key.clone()).or_default())
-        };
+        let cell = Arc::clone(self.pulls.lock().entry(key.clone()).or_default());
 
         let outcome = cell
             .get_or_init(|| async {

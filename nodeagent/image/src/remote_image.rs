@@ -60,30 +60,23 @@ impl ImageStore {
         reference_text: &'a str,
         credentials: Vec<AuthConfig>,
     ) -> BoxFuture<'a, Result<RemoteImage, ImageError>> {
-        Box::pin(self.resolve_manifest(namespace, reference_text, credentials))
-    }
-
-    async fn resolve_manifest(
-        self: &Arc<Self>,
-        namespace: &str,
-        reference_text: &str,
-        credentials: Vec<AuthConfig>,
-    ) -> Result<RemoteImage, ImageError> {
-        isolation::check(namespace, [reference_text])?;
-        let name = reference::parse(reference_text)?;
-        let anonymous = credentials.is_empty().then_some(None);
-        let attempts: Vec<_> = credentials.into_iter().map(Some).chain(anonymous).collect();
-        let mut errors = Vec::new();
-        for auth in attempts {
-            let mut sources = repository::sources(self, &name, auth).await?.into_iter();
-            while let Some(source) = sources.next() {
-                match RemoteImage::resolve(self, source, &name).await {
-                    Ok(image) => return Ok(RemoteImage { fallbacks: sources.collect(), ..image }),
-                    Err(error) => errors.push(error),
+        Box::pin(async move {
+            isolation::check(namespace, [reference_text])?;
+            let name = reference::parse(reference_text)?;
+            let anonymous = credentials.is_empty().then_some(None);
+            let attempts: Vec<_> = credentials.into_iter().map(Some).chain(anonymous).collect();
+            let mut errors = Vec::new();
+            for auth in attempts {
+                let mut sources = repository::sources(self, &name, auth).await?.into_iter();
+                while let Some(source) = sources.next() {
+                    match RemoteImage::resolve(self, source, &name).await {
+                        Ok(image) => return Ok(RemoteImage { fallbacks: sources.collect(), ..image }),
+                        Err(error) => errors.push(error),
+                    }
                 }
             }
-        }
-        Err(repository::combine(&errors))
+            Err(repository::combine(&errors))
+        })
     }
 }
 
