@@ -10,7 +10,7 @@ use std::time::Duration;
 use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, netns};
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
-use network::{ExistingPod, PodNetlink, PodNetwork};
+use network::{ExistingPod, PodNetwork};
 use network_core::NetworkConfig;
 use network_core::peers::PodRoute;
 use network_core::probes::{NetworkHealth, Peer, probe_address};
@@ -127,7 +127,8 @@ impl TestNodes {
     fn start_pod(&self, number: usize, node: usize) -> Result<TestPod, Failed> {
         let pin = self.netns(node).with_file_name(format!("pod-{number}"));
         let handle = self.runtime.handle();
-        let inside = netns::create(&[(CloneFlags::CLONE_NEWNET, &pin)], || PodNetlink::open(handle))?;
+        let inside =
+            netns::create(&[(CloneFlags::CLONE_NEWNET, &pin)], || Netlink::in_current_namespace(handle))?;
         let sandbox = sandbox(number);
         let pod_network = &self.pod_networks[node];
         let ips = self.runtime.block_on(async {

@@ -196,12 +196,12 @@ impl PodNetwork {
         sandbox: &'a str,
         pod_uid: &'a str,
         netns: &'a Path,
-        inside: &'a PodNetlink,
+        inside: &'a Netlink,
         ips: &'a [IpAddr],
     ) -> BoxFuture<'a, Result<(), NetworkError>> {
         Box::pin(async move {
             if ips.is_empty() {
-                return Ok(inside.0.up(1).await?);
+                return Ok(inside.up(1).await?);
             }
 
             let cidrs = self.pod_cidrs().await?;
@@ -219,7 +219,7 @@ impl PodNetwork {
             self.netlink.add_veth(node_end, None, pod_end, file.as_raw_fd()).await?;
 
             self.connect_node_end(&cidrs, &link, ips).await?;
-            Ok(connect_pod_end(&inside.0, ips).await?)
+            Ok(connect_pod_end(inside, ips).await?)
         })
     }
 
@@ -411,16 +411,6 @@ impl PodNetwork {
             hostfs::blocking::run(|| self.fence.remove())?;
             remove_exceptions_and_routes(self.netns.as_deref(), &self.netlink).await
         })
-    }
-}
-
-/// Netlink socket in a pod's network namespace.
-pub struct PodNetlink(Netlink);
-
-impl PodNetlink {
-    /// Opens a socket in the calling thread's network namespace. `runtime` runs the task that serves the socket.
-    pub fn open(runtime: &tokio::runtime::Handle) -> std::io::Result<PodNetlink> {
-        Netlink::in_current_namespace(runtime).map(PodNetlink)
     }
 }
 

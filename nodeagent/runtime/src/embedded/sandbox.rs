@@ -8,6 +8,7 @@ use std::sync::Arc;
 use cri::MIN_CPU_SHARES;
 use cri::sysctls;
 use cri::{CgroupParent, CgroupResources, RuntimeError, SandboxConfig, SandboxId, SandboxStatus};
+use hostnet::links::Netlink;
 use hostnet::netns;
 use jiff::Timestamp;
 use nix::mount::{MsFlags, mount};
@@ -17,7 +18,7 @@ use super::metadata::{SandboxRecord, new_id, parent_cgroup};
 use super::user_namespace::{self, write_sysctl};
 use super::{EmbeddedRuntime, blocking, internal, network_error};
 use crate::shim::{bundle, kill_if_running, sys_start_time};
-use network::{NetworkError, PodNetlink, docker_dns};
+use network::{NetworkError, docker_dns};
 
 impl From<&SandboxRecord> for SandboxStatus {
     fn from(record: &SandboxRecord) -> SandboxStatus {
@@ -36,7 +37,7 @@ impl From<&SandboxRecord> for SandboxStatus {
 }
 
 /// Netlink socket in the pod's network namespace, and pid and start time of the pause process.
-type SandboxHandles = (Option<PodNetlink>, Option<(i32, u64)>);
+type SandboxHandles = (Option<Netlink>, Option<(i32, u64)>);
 
 impl EmbeddedRuntime {
     /// Creates a sandbox and its network.
@@ -142,7 +143,7 @@ impl EmbeddedRuntime {
                 }
                 let dns_server = config.docker_dns.filter(|_| !record.host_network);
                 dns_server.map_or(Ok(()), docker_dns::redirect).map_err(std::io::Error::other)?;
-                (!record.host_network).then(|| PodNetlink::open(runtime)).transpose()
+                (!record.host_network).then(|| Netlink::in_current_namespace(runtime)).transpose()
             };
             let created = match record.user_namespace {
                 Some(ids) => user_namespace::create(ids, &dir.join("ns/user"), &pins, set_up),

@@ -8,8 +8,9 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, NetError};
-use network::{NetworkError, PodNetlink, PodNetwork};
+use network::{NetworkError, PodNetwork};
 use nix::sched::{CloneFlags, setns};
 use proxy::{ClusterCidrs, Proxier};
 
@@ -70,7 +71,7 @@ async fn connect_pod(pod: &File) -> Result<IpAddr, NetworkError> {
     network.set_pod_cidrs(&[PODS.into()]).await?;
     let ips = network.allocate_ips(SANDBOX, &Default::default()).await?;
     let runtime = tokio::runtime::Handle::current();
-    let inside = hostnet::netns::run_in(Some(&netns), || PodNetlink::open(&runtime)).flatten();
+    let inside = hostnet::netns::run_in(Some(&netns), || Netlink::in_current_namespace(&runtime)).flatten();
     let inside = inside.map_err(NetError::of("open a netlink socket"))?;
     network.add_pod(SANDBOX, "doctor", &netns, &inside, &ips).await?;
     ips.first().copied().ok_or(NetworkError::NoPodCidr)
