@@ -289,35 +289,28 @@ impl PodNetwork {
         routes: &'a [PodRoute],
         closed_links: &'a BTreeSet<ClosedLink>,
     ) -> BoxFuture<'a, Result<(), NetworkError>> {
-        Box::pin(self.replace_firewall(config, routes, closed_links))
-    }
+        Box::pin(async move {
+            let links = self.netlink.links().await?;
+            let trusted_link = match config.overlay.as_ref().map(|overlay| overlay.host_ip) {
+                Some(host_ip) if !routes.is_empty() => self.netlink.link_with_address(host_ip).await?,
+                _ => None,
+            };
 
-    async fn replace_firewall(
-        &self,
-        config: &NetworkConfig,
-        routes: &[PodRoute],
-        closed_links: &BTreeSet<ClosedLink>,
-    ) -> Result<(), NetworkError> {
-        let links = self.netlink.links().await?;
-        let trusted_link = match config.overlay.as_ref().map(|overlay| overlay.host_ip) {
-            Some(host_ip) if !routes.is_empty() => self.netlink.link_with_address(host_ip).await?,
-            _ => None,
-        };
-
-        for family in IpFamily::ALL {
-            if let Some(filter) =
-                FilterConfig::new(family, config, routes, closed_links, &links, trusted_link)
-            {
-                self.cluster_filter.lock().await.set(filter).await?;
+            for family in IpFamily::ALL {
+                if let Some(filter) =
+                    FilterConfig::new(family, config, routes, closed_links, &links, trusted_link)
+                {
+                    self.cluster_filter.lock().await.set(filter).await?;
+                }
             }
-        }
 
-        let exceptions = firewall::exceptions(self.netns.as_deref(), &pod_traffic(config));
-        let mut firewall = self.firewall.write().await;
-        if firewall.as_ref().is_none_or(|current| !current.has_rules_of(&exceptions)) {
-            firewall.insert(exceptions).restore().await;
-        }
-        Ok(())
+            let exceptions = firewall::exceptions(self.netns.as_deref(), &pod_traffic(config));
+            let mut firewall = self.firewall.write().await;
+            if firewall.as_ref().is_none_or(|current| !current.has_rules_of(&exceptions)) {
+                firewall.insert(exceptions).restore().await;
+            }
+            Ok(())
+        })
     }
 
     /// Restores what other programs have removed: rules, routes to pods, IP forwarding.
@@ -421,20 +414,18 @@ pub fn host_networks(netns: Option<&Path>) -> BoxFuture<'_, Result<Vec<HostNetwo
 
 /// Removes the pod interfaces, routes and rules that an earlier agent has left in the node's network namespace.
 pub fn remove_leftovers(netns: Option<&Path>) -> BoxFuture<'_, Result<(), NetworkError>> {
-    Box::pin(delete_leftovers(netns))
-}
-
-async fn delete_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> {
-    let netlink = Netlink::open(netns)?;
-    for link in netlink.links().await? {
-        if is_pod_link(&link.name) {
-            netlink.delete_link(&link.name).await?;
+    Box::pin(async move {
+        let netlink = Netlink::open(netns)?;
+        for link in netlink.links().await? {
+            if is_pod_link(&link.name) {
+                netlink.delete_link(&link.name).await?;
+            }
         }
-    }
-    SourceFilter::open(netns)?.remove().await?;
-    ClusterFilter::open(netns)?.remove().await?;
-    Fence::open(netns, &[])?.remove()?;
-    remove_exceptions_and_routes(netns, &netlink).await
+        SourceFilter::open(netns)?.remove().await?;
+        ClusterFilter::open(netns)?.remove().await?;
+        Fence::open(netns, &[])?.remove()?;
+        remove_exceptions_and_routes(netns, &netlink).await
+    })
 }
 
 async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -> Result<(), NetworkError> {

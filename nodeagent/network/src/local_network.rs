@@ -128,19 +128,15 @@ async fn create_network(config: &LocalNetworkConfig) -> Result<LocalNetwork, Loc
     let bridge = create_bridge(&host, &network).await;
     drop(lock);
 
-    let created = match bridge {
-        Ok(bridge) => create(&host, &network, bridge, config.service_cidr).await,
-        Err(error) => Err(error),
-    };
-    match created {
-        Ok(()) => Ok(network),
-        Err(error) => {
-            if let Err(second) = down(&network).await {
-                tracing::warn!(error = %second, "cannot clean up after the failed creation of the local network");
-            }
-            Err(error.into())
+    let created = async { create(&host, &network, bridge?, config.service_cidr).await };
+    if let Err(error) = created.await {
+        if let Err(second) = down(&network).await {
+            tracing::warn!(error = %second, "cannot clean up after the failed creation of the local network");
         }
+        return Err(error.into());
     }
+
+    Ok(network)
 }
 
 /// Removes the local network.
@@ -150,26 +146,21 @@ pub fn down(network: &LocalNetwork) -> BoxFuture<'_, Result<(), LocalNetworkErro
 
 async fn remove_network(network: &LocalNetwork) -> Result<(), LocalNetworkError> {
     let host = Netlink::open(None)?;
+
+    // Attempt every removal, and return the first error.
     let mut outcome = Ok(());
-    let mut keep_first_error = |result: Result<(), NetError>| {
-        if outcome.is_ok() {
-            outcome = result;
-        }
-    };
 
     for node in &network.nodes {
-        keep_first_error(host.delete_link(&node.link).await);
-        keep_first_error(
-            netns::remove_pin(&node.netns)
-                .map_err(NetError::of(format!("remove the network namespace of node {}", node.name))),
-        );
+        outcome = outcome.and(host.delete_link(&node.link).await);
+        let what = format!("remove the network namespace of node {}", node.name);
+        outcome = outcome.and(netns::remove_pin(&node.netns).map_err(NetError::of(what)));
     }
 
-    keep_first_error(host.delete_link(&network.bridge).await);
+    outcome = outcome.and(host.delete_link(&network.bridge).await);
     let exceptions = FirewallExceptions::new(None, &network.bridge, Vec::new());
     let removed = tokio::task::spawn_blocking(move || exceptions.remove()).await;
-    keep_first_error(removed.map_err(NetError::of("remove accept rules")).flatten());
-    keep_first_error(host_settings::remove_cluster(&host, &network.cluster).await);
+    outcome = outcome.and(removed.map_err(NetError::of("remove accept rules")).flatten());
+    outcome = outcome.and(host_settings::remove_cluster(&host, &network.cluster).await);
 
     for dir in [run_dir(&network.cluster).join("netns"), run_dir(&network.cluster), PathBuf::from(RUN_DIR)] {
         // Fails if other clusters still use the directory.
