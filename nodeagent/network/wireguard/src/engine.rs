@@ -138,10 +138,10 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
 
     let mut from_device = device::Reader::new();
     let mut from_socket = socket::Reader::new();
-    let mut tick = tick_timer(engine.tick_period());
+    let mut tick = tick_timer(tick_period(engine.peers.len()));
     loop {
-        if tick.period() != engine.tick_period() {
-            tick = tick_timer(engine.tick_period());
+        if tick.period() != tick_period(engine.peers.len()) {
+            tick = tick_timer(tick_period(engine.peers.len()));
         }
         tokio::select! {
             ready = device.readable() => if engine.at_present().read_device(&mut from_device)? {
@@ -321,10 +321,6 @@ impl<'a> Engine<'a> {
             self.peers.values_mut().for_each(|peer| peer.handle_network_change(self.now));
             self.update_peers();
         }
-    }
-
-    fn tick_period(&self) -> Duration {
-        tick_period(self.peers.len())
     }
 
     fn handle_tick(&mut self, from_device: &mut device::Reader) -> Result<(), Error> {

@@ -96,13 +96,10 @@ impl Sessions {
         true
     }
 
-    /// Encrypts a payload with the session of `keys`. Returns the payload if there is none.
-    pub(crate) fn encrypt(&mut self, keys: Option<KeyPair>, payload: BytesMut) -> Result<Packet, Packet> {
-        let payload = Packet::from_bytes(payload);
-        match keys.and_then(|keys| self.get(keys)) {
-            Some(tunn) => tunn.encapsulate_with_session(payload).map(Packet::into_bytes),
-            None => Err(payload),
-        }
+    /// Encrypts a payload with the session of `keys`. `None` if there is no such session.
+    pub(crate) fn encrypt(&mut self, keys: Option<KeyPair>, payload: BytesMut) -> Option<Packet> {
+        let encrypted = self.get(keys?)?.encapsulate_with_session(Packet::from_bytes(payload));
+        encrypted.map(Packet::into_bytes).ok()
     }
 
     /// Returns a handshake initiation for each pair of keys: a peer that was restarted may know only the older ones.

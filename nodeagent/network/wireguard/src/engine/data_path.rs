@@ -167,7 +167,7 @@ impl Engine<'_> {
         match Probe::decode(&payload) {
             Some(Probe::Ping { id: ping, sender }) => {
                 let pong = Probe::Pong { id: ping, observed: origin.path().endpoint() }.encode(0);
-                if let Ok(packet) = active.sessions.encrypt(Some(keys), pong[..].into()) {
+                if let Some(packet) = active.sessions.encrypt(Some(keys), pong[..].into()) {
                     self.host.reply(id, origin, &packet);
                 }
                 active.paths.handle_ping(origin.path(), now);

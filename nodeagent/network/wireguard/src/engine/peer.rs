@@ -181,7 +181,8 @@ impl Peer {
                 Action::Ping { path, id: ping, size } => {
                     let sender = path.endpoint().is_none().then(|| host.endpoints.advertisement());
                     let payload = Probe::Ping { id: ping, sender }.encode(size);
-                    if let Ok(packet) = active.sessions.encrypt(active.sessions.current(), payload[..].into())
+                    if let Some(packet) =
+                        active.sessions.encrypt(active.sessions.current(), payload[..].into())
                     {
                         // Alone: a probe that is too large for the network device would fail its whole batch.
                         host.to_socket.flush(host.socket);
@@ -230,7 +231,7 @@ impl Active {
         let length = payload.len();
         clamp_mss(&mut payload, mtu);
         payload.resize(length.next_multiple_of(PADDING).min(mtu.into()).max(length), 0);
-        let Ok(packet) = self.sessions.encrypt(self.sessions.current(), payload) else { return };
+        let Some(packet) = self.sessions.encrypt(self.sessions.current(), payload) else { return };
         let paths = self.paths.send_paths();
         paths.iter().for_each(|path| host.send(to, *path, &packet));
         // The MTU of the route has not been lowered yet.
