@@ -108,7 +108,7 @@ fn move_processes_to_leaf(dir: &Path) {
 }
 
 /// Kills every process in a cgroup and, on cgroup v2, in its children.
-pub(super) fn kill(dir: &Path) {
+pub(crate) fn kill(dir: &Path) {
     // Only cgroup v2 on Linux 5.14 or later has this file.
     if write(&dir.join("cgroup.kill"), "1").is_ok() {
         return;
@@ -134,11 +134,9 @@ pub(super) fn remove(dir: &Path) -> io::Result<()> {
         }
     }
     for _ in 0..200 {
-        match fs::remove_dir(dir) {
-            Ok(()) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        match hostfile::ignore_not_found(fs::remove_dir(dir)) {
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}
-            Err(error) => return Err(error),
+            outcome => return outcome,
         }
         kill(dir);
         std::thread::sleep(Duration::from_millis(5));

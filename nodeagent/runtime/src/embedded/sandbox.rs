@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
 use cri::MIN_CPU_SHARES;
 use cri::sysctls;
 use cri::{CgroupParent, CgroupResources, RuntimeError, SandboxConfig, SandboxId, SandboxStatus};
+use hostnet::links::Netlink;
 use hostnet::netns;
 use jiff::Timestamp;
 use nix::mount::{MsFlags, mount};
@@ -17,8 +17,8 @@ use nix::sched::CloneFlags;
 use super::metadata::{SandboxRecord, new_id, parent_cgroup};
 use super::user_namespace::{self, write_sysctl};
 use super::{EmbeddedRuntime, blocking, internal, network_error};
-use crate::shim::{bundle, sys_start_time};
-use network::{NetworkError, PodNetlink, docker_dns};
+use crate::shim::{bundle, kill_if_running, sys_start_time};
+use network::{NetworkError, docker_dns};
 
 impl From<&SandboxRecord> for SandboxStatus {
     fn from(record: &SandboxRecord) -> SandboxStatus {
@@ -36,15 +36,8 @@ impl From<&SandboxRecord> for SandboxStatus {
     }
 }
 
-/// Settings of a new sandbox that are not in its record.
-struct SandboxOptions {
-    resources: CgroupResources,
-    sysctls: BTreeMap<String, String>,
-    docker_dns: Option<Ipv4Addr>,
-}
-
 /// Netlink socket in the pod's network namespace, and pid and start time of the pause process.
-type SandboxHandles = (Option<PodNetlink>, Option<(i32, u64)>);
+type SandboxHandles = (Option<Netlink>, Option<(i32, u64)>);
 
 impl EmbeddedRuntime {
     /// Creates a sandbox and its network.
@@ -55,23 +48,17 @@ impl EmbeddedRuntime {
         if !config.host_network && !self.network.is_ready().await {
             return Err(network_error(NetworkError::NoPodCidr));
         }
-        let options = SandboxOptions {
-            resources: config.resources.clone(),
-            sysctls: config.sysctls.clone(),
-            docker_dns: config.docker_dns.filter(|_| !config.host_network),
-        };
         let root = &self.config.cgroup_root;
-        let previous_ips = config.previous_ips.clone();
-        let mut record = SandboxRecord::new(new_id(), config, root, &self.boot_id, Timestamp::now());
+        let mut record = SandboxRecord::new(new_id(), config.clone(), root, &self.boot_id, Timestamp::now());
         if record.host_network {
             if let Some(hook) = self.network_hook.get() {
                 hook.admit_host_network()?;
             }
             record.netns = self.config.netns.clone();
         } else {
-            record.ips = self.allocate_ips(&record, &previous_ips).await?;
+            record.ips = self.allocate_ips(&record, &config.previous_ips).await?;
         }
-        match self.create_sandbox(record.clone(), options).await {
+        match self.create_sandbox(record.clone(), config).await {
             Ok(record) => {
                 let status = SandboxStatus::from(&record);
                 self.lock().sandboxes.insert(record.id.clone(), record);
@@ -91,12 +78,12 @@ impl EmbeddedRuntime {
     async fn create_sandbox(
         &self,
         mut record: SandboxRecord,
-        options: SandboxOptions,
+        config: SandboxConfig,
     ) -> Result<SandboxRecord, RuntimeError> {
         let this = self.shared()?;
         let runtime = tokio::runtime::Handle::current();
         let prepared = record.clone();
-        let (socket, pause) = blocking(move || this.create_namespaces(&prepared, &options, &runtime)).await?;
+        let (socket, pause) = blocking(move || this.create_namespaces(&prepared, &config, &runtime)).await?;
         record.pause = pause;
         if let Some(socket) = socket {
             if let Some(hook) = self.network_hook.get() {
@@ -114,14 +101,14 @@ impl EmbeddedRuntime {
     fn create_namespaces(
         &self,
         record: &SandboxRecord,
-        options: &SandboxOptions,
+        config: &SandboxConfig,
         runtime: &tokio::runtime::Handle,
     ) -> Result<SandboxHandles, RuntimeError> {
         let dir = self.paths.sandbox(&record.id);
         fs::create_dir_all(dir.join("ns")).map_err(internal("cannot create the sandbox directory"))?;
         // Save the record first, so that a restarted agent finds the leftovers after a crash.
         self.paths.save_sandbox(record).map_err(internal("cannot save the sandbox"))?;
-        self.cgroups.create(&record.cgroup_path, &options.resources)?;
+        self.cgroups.create(&record.cgroup_path, &config.resources)?;
         if !record.host_ipc {
             let owner = record.user_namespace.map_or(0, |ids| ids.host_id);
             mount_shm(&dir.join("shm"), owner).map_err(internal("cannot mount shared memory"))?;
@@ -146,7 +133,7 @@ impl EmbeddedRuntime {
                         tracing::debug!(path, %error, "cannot set a default sysctl of a pod");
                     }
                 }
-                for (name, value) in &options.sysctls {
+                for (name, value) in &config.sysctls {
                     let path = sysctls::safe_sysctl_path(name, record.host_network).ok_or_else(|| {
                         std::io::Error::other(format!("sysctl {name} may not be set by a pod"))
                     })?;
@@ -154,8 +141,9 @@ impl EmbeddedRuntime {
                         std::io::Error::new(error.kind(), format!("sysctl {name}: {error}"))
                     })?;
                 }
-                options.docker_dns.map_or(Ok(()), docker_dns::redirect).map_err(std::io::Error::other)?;
-                (!record.host_network).then(|| PodNetlink::open(runtime)).transpose()
+                let dns_server = config.docker_dns.filter(|_| !record.host_network);
+                dns_server.map_or(Ok(()), docker_dns::redirect).map_err(std::io::Error::other)?;
+                (!record.host_network).then(|| Netlink::in_current_namespace(runtime)).transpose()
             };
             let created = match record.user_namespace {
                 Some(ids) => user_namespace::create(ids, &dir.join("ns/user"), &pins, set_up),
@@ -182,7 +170,7 @@ impl EmbeddedRuntime {
     /// Kills the sandbox's containers and removes its namespaces and network.
     pub(super) async fn stop_sandbox_inner(&self, id: &str) -> Result<(), RuntimeError> {
         let Some(record) = self.lock().sandboxes.get(id).cloned() else { return Ok(()) };
-        let containers = self.container_ids(id);
+        let containers = self.container_ids(|it| it.sandbox == id);
         let stops = containers.iter().map(|id| self.stop_container_inner(id, std::time::Duration::ZERO));
         for outcome in futures::future::join_all(stops).await {
             outcome?;
@@ -198,10 +186,8 @@ impl EmbeddedRuntime {
         let pause = record.pause;
         let pod_uid = record.pod_uid.clone();
         blocking(move || {
-            if let Some((pid, start)) = pause
-                && sys_start_time(pid) == Some(start)
-            {
-                let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
+            if let Some((pid, start)) = pause {
+                kill_if_running(pid, start);
             }
             for name in ["net", "ipc", "uts", "pid", "user"] {
                 netns::remove_pin(&pins.join(name)).map_err(internal("cannot unpin a namespace"))?;
@@ -229,7 +215,7 @@ impl EmbeddedRuntime {
     /// Stops and removes a sandbox and its containers.
     pub(super) async fn remove_sandbox_inner(&self, id: &str) -> Result<(), RuntimeError> {
         self.stop_sandbox_inner(id).await?;
-        for container in self.container_ids(id) {
+        for container in self.container_ids(|it| it.sandbox == id) {
             self.remove_container_inner(&container).await?;
         }
         let Some(record) = self.lock().sandboxes.get(id).cloned() else { return Ok(()) };
@@ -276,12 +262,6 @@ impl EmbeddedRuntime {
         if let Err(error) = updated.await {
             tracing::warn!(%error, "cannot set the CPU weights of the QoS classes");
         }
-    }
-
-    fn container_ids(&self, sandbox: &str) -> Vec<String> {
-        let state = self.lock();
-        let containers = state.containers.values().filter(|container| container.record.sandbox == sandbox);
-        containers.map(|container| container.record.id.clone()).collect()
     }
 
     /// Returns a sandbox's record, or an error if it is not ready.

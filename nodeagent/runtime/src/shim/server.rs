@@ -9,6 +9,9 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+
 use super::bundle::{self, ExitRecord, PidNamespace, ShimConfig};
 use super::cri_log::{CriLogWriter, Stream};
 use super::protocol::{self, FrameType, ParseResult};
@@ -65,17 +68,12 @@ pub fn run(dir: &Path, listener: UnixListener) -> io::Result<()> {
 }
 
 fn open_sigchld_fd() -> io::Result<OwnedFd> {
-    use std::os::fd::FromRawFd;
-    // SAFETY: signal set calls on a local set; signalfd returns a new descriptor.
-    unsafe {
-        libc::signal(libc::SIGCHLD, libc::SIG_DFL);
-        let mut set: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&mut set);
-        libc::sigaddset(&mut set, libc::SIGCHLD);
-        syscalls::check(libc::sigprocmask(libc::SIG_BLOCK, &set, std::ptr::null_mut()))?;
-        let fd = syscalls::check(libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK))?;
-        Ok(OwnedFd::from_raw_fd(fd))
-    }
+    // SAFETY: no handler is installed.
+    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
+
+    let set = SigSet::from(Signal::SIGCHLD);
+    set.thread_block()?;
+    Ok(SignalFd::with_flags(&set, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?.into())
 }
 
 /// State of a client connection.
@@ -306,7 +304,6 @@ impl ShimServer {
             return;
         }
 
-        let Some(client) = self.clients.get_mut(index) else { return };
         if client.state == ConnectionState::Done {
             client.outbox.clear();
             return;
@@ -348,20 +345,7 @@ impl ShimServer {
     }
 
     fn reap(&mut self) {
-        loop {
-            let mut wait_status = 0;
-            // SAFETY: waitpid with a valid status pointer.
-            let pid = unsafe { libc::waitpid(-1, &mut wait_status, libc::WNOHANG | libc::__WALL) };
-            if pid <= 0 {
-                return;
-            }
-
-            let code = if libc::WIFSIGNALED(wait_status) {
-                128 + libc::WTERMSIG(wait_status)
-            } else {
-                libc::WEXITSTATUS(wait_status)
-            };
-
+        while let Some((pid, code)) = syscalls::reap_child(libc::__WALL) {
             let Some(process) = self.processes.iter_mut().find(|process| process.pid == pid) else {
                 continue;
             };
@@ -400,13 +384,7 @@ impl ShimServer {
             if number == 0 {
                 self.log.finish(Stream::Stdout, syscalls::now_ns());
                 self.log.finish(Stream::Stderr, syscalls::now_ns());
-                let exited = ExitRecord {
-                    code,
-                    at: syscalls::now_ns(),
-                    oom_killed: oom_killed(&self.config),
-                    start_error: None,
-                    lost: false,
-                };
+                let exited = ExitRecord { oom_killed: oom_killed(&self.config), ..ExitRecord::now(code) };
                 self.record_exit(&exited);
             } else {
                 self.send_exit_code(ConnectionState::Exec(number), code);
