@@ -3,8 +3,6 @@
 //! Controllers translate each Ingress, Gateway, ListenerSet and route into a [`Fragment`], and publish it in a Secret of
 //! its own. Nodes read only these Secrets, and add the endpoints of Services (docs/adr/018-gateway-fragments.md).
 
-mod stored_attachment;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -87,7 +85,7 @@ pub enum Address {
 
 /// Routes with the virtual hosts and route tables that get a copy of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "stored_attachment::StoredAttachment")]
+#[serde(default)]
 pub struct Attachment {
     /// Values of [`Host::id`]. Unknown ones are ignored.
     pub hosts: Vec<String>,
@@ -267,7 +265,17 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::model::Filter;
+
+    #[test]
+    fn filter_of_a_later_version_is_kept_as_unknown() {
+        let filter: Filter = serde_json::from_value(json!({"Captcha": {"key": 1}})).unwrap();
+        assert!(matches!(filter, Filter::Unknown(_)));
+        assert_eq!(serde_json::from_value::<Filter>(json!(filter)).unwrap(), filter);
+    }
 
     #[test]
     fn each_namespace_has_a_limit_of_endpoints() {
