@@ -15,7 +15,8 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Response, StatusCode, header};
 
-pub use self::pending::{AuthServer, Check, Pending};
+pub use self::pending::Pending;
+pub use crate::filter::Check;
 use crate::filter::{Effects, Filter, Matched, PeerCertificate, Stop};
 use crate::forwarded::{Peer, TrustedProxies};
 use crate::https_redirect;
@@ -227,9 +228,7 @@ impl<'a> Plan<'a> {
                 let check = match self.effects.run(filter, &matched, request, random)? {
                     None => continue,
                     Some(Stop::Respond(response)) => return Ok(Action::Respond(response)),
-                    Some(Stop::Limit(limit)) => Check::Limit(limit),
-                    Some(Stop::Password(password)) => Check::Password(password),
-                    Some(Stop::ForwardAuth(auth)) => Check::ForwardAuth(AuthServer(auth)),
+                    Some(Stop::Check(check)) => check,
                 };
                 return Ok(Action::Check(Box::new(Pending { check, cursor, matched: matched.into_owned() })));
             }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use gateway_core::filter::{Effects, Verdict};
+use gateway_core::filter::{Effects, ForwardAuth, Verdict};
 use gateway_core::message::{self, Failure};
 use gateway_core::model::Timeouts;
-use gateway_core::plan::{Action, AuthServer, Check, Pending, Plan};
+use gateway_core::plan::{Action, Check, Pending, Plan};
 use http::request::Parts;
 use http::{Response, Version};
 use http_body_util::{BodyExt, Limited};
@@ -37,7 +37,6 @@ enum Refusal {
     Gateway(Response<bytes::Bytes>),
     /// Response of an authentication server.
     Relayed(Box<Response<Source>>),
-    Failure(Failure),
 }
 
 impl Checks<'_> {
@@ -46,30 +45,32 @@ impl Checks<'_> {
     pub(super) async fn run(mut self, plan: &mut Plan<'_>) -> Option<Box<Response<Source>>> {
         while let Some(pending) = plan.take_pending() {
             match self.check(&pending, &mut plan.effects).await {
-                None => plan.resume(*pending, self.head, &mut rand::random::<u64>),
-                Some(Refusal::Gateway(response)) => plan.action = Ok(Action::Respond(response)),
-                Some(Refusal::Failure(failure)) => plan.action = Err(failure),
-                Some(Refusal::Relayed(response)) => return Some(response),
+                Ok(None) => plan.resume(*pending, self.head, &mut rand::random::<u64>),
+                Ok(Some(Refusal::Gateway(response))) => plan.action = Ok(Action::Respond(response)),
+                Ok(Some(Refusal::Relayed(response))) => return Some(response),
+                Err(failure) => plan.action = Err(failure),
             }
         }
         None
     }
 
-    async fn check<'a>(&mut self, pending: &Pending<'a>, effects: &mut Effects<'a>) -> Option<Refusal> {
+    async fn check<'a>(
+        &mut self,
+        pending: &Pending<'a>,
+        effects: &mut Effects<'a>,
+    ) -> Result<Option<Refusal>, Failure> {
         let state = &self.client.guard.state;
         let address = self.exchange.client_address;
         match &pending.check {
             Check::Limit(limit) => {
                 let is_admitted = state.rate_limits.admit(limit, address, &mut self.exchange.in_flight);
-                (!is_admitted).then(|| Refusal::Gateway(limit.refusal()))
+                Ok((!is_admitted).then(|| Refusal::Gateway(limit.refusal())))
             }
-            Check::Password(password) => match state.passwords.verify(password, address).await {
-                Ok(is_correct) => (!is_correct).then(|| Refusal::Gateway(password.refusal())),
-                Err(failure) => Some(Refusal::Failure(failure)),
-            },
-            Check::ForwardAuth(server) => {
-                self.ask(pending, *server, effects).await.unwrap_or_else(|it| Some(Refusal::Failure(it)))
+            Check::Password(password) => {
+                let is_correct = state.passwords.verify(password, address).await?;
+                Ok((!is_correct).then(|| Refusal::Gateway(password.refusal())))
             }
+            Check::ForwardAuth(server) => self.ask(pending, server, effects).await,
         }
     }
 
@@ -77,7 +78,7 @@ impl Checks<'_> {
     async fn ask<'a>(
         &mut self,
         pending: &Pending<'a>,
-        server: AuthServer<'a>,
+        server: &'a ForwardAuth,
         effects: &mut Effects<'a>,
     ) -> Result<Option<Refusal>, Failure> {
         let (service, head) = pending.auth_request(server, self.head, &mut rand::random::<u64>)?;

@@ -48,8 +48,17 @@ enum ResponseChange<'a> {
 #[derive(Debug)]
 pub(crate) enum Stop<'a> {
     Respond(Response<Bytes>),
+    Check(Check<'a>),
+}
+
+/// Condition that the caller must check.
+#[derive(Debug)]
+pub enum Check<'a> {
+    /// The client is within this limit.
     Limit(&'a Limit),
+    /// The password is correct.
     Password(Password<'a>),
+    /// An authentication server allows the request.
     ForwardAuth(&'a ForwardAuth),
 }
 
@@ -130,16 +139,16 @@ impl<'a> Effects<'a> {
                 return Ok(Some(Stop::Respond(text_response(StatusCode::FORBIDDEN, text))));
             }
             Filter::BasicAuth(auth) => {
-                let password = auth.take_password(request);
-                return Ok(Some(password.map_or_else(|| Stop::Respond(auth.refusal()), Stop::Password)));
+                let check = auth.take_password(request).map(Check::Password);
+                return Ok(Some(check.map_or_else(|| Stop::Respond(auth.refusal()), Stop::Check)));
             }
-            Filter::ForwardAuth(auth) => return Ok(Some(Stop::ForwardAuth(auth))),
+            Filter::ForwardAuth(auth) => return Ok(Some(Stop::Check(Check::ForwardAuth(auth)))),
             Filter::ClientCertificate(policy) => {
                 return Ok(policy.apply(matched, request)?.map(Stop::Respond));
             }
             Filter::Limit(limit)
                 if limit.exempt.iter().any(|it| it.contains(&matched.client.to_canonical())) => {}
-            Filter::Limit(limit) => return Ok(Some(Stop::Limit(limit))),
+            Filter::Limit(limit) => return Ok(Some(Stop::Check(Check::Limit(limit)))),
             Filter::ResponseHeaders(_)
             | Filter::UnavailablePage(_)
             | Filter::FallbackService(_)

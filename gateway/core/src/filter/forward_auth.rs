@@ -28,7 +28,7 @@ const DESCRIBING_HEADERS: [&str; 7] = [
 
 /// Compiled [`model::ForwardAuth`].
 #[derive(Debug)]
-pub(crate) struct ForwardAuth {
+pub struct ForwardAuth {
     pub(crate) service: Option<String>,
     pub(crate) server_namespaces: Vec<String>,
     dialect: AuthDialect,

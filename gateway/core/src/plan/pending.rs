@@ -8,7 +8,7 @@ use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode, Uri, header};
 
 use super::{Action, Cursor, Plan};
-use crate::filter::{Effects, ForwardAuth, Matched, Password, Verdict};
+use crate::filter::{Check, Effects, ForwardAuth, Matched, Verdict};
 use crate::message::{self, Failure};
 use crate::model::Limit;
 use crate::router::Candidate;
@@ -22,21 +22,6 @@ pub struct Pending<'a> {
     pub(super) cursor: Cursor<'a>,
     pub(super) matched: Matched<'static>,
 }
-
-/// Condition that the caller must check.
-#[derive(Debug)]
-pub enum Check<'a> {
-    /// The client is within this limit.
-    Limit(&'a Limit),
-    /// The password is correct.
-    Password(Password<'a>),
-    /// An authentication server allows the request.
-    ForwardAuth(AuthServer<'a>),
-}
-
-/// Authentication server of a request.
-#[derive(Clone, Copy, Debug)]
-pub struct AuthServer<'a>(pub(super) &'a ForwardAuth);
 
 impl Limit {
     /// Returns the response to a request beyond the limit.
@@ -55,13 +40,13 @@ impl<'a> Pending<'a> {
     /// [`Failure::AuthUnavailable`] if its URL is invalid, or no suitable route serves it.
     pub fn auth_request(
         &self,
-        server: AuthServer<'a>,
+        server: &'a ForwardAuth,
         request: &Parts,
         random: &mut impl FnMut() -> u64,
     ) -> Result<(&'a str, Parts), Failure> {
         let invalid = Failure::AuthUnavailable("its URL is invalid");
-        let (url, mut head) = server.0.request(&self.matched, request).ok_or(invalid)?;
-        let service = server.0.service.as_deref().or_else(|| self.route(server.0, &url, &mut head, random));
+        let (url, mut head) = server.request(&self.matched, request).ok_or(invalid)?;
+        let service = server.service.as_deref().or_else(|| self.route(server, &url, &mut head, random));
         let unrouted =
             Failure::AuthUnavailable("no trusted route of the gateway forwards its URL; name its Service");
         Ok((service.ok_or(unrouted)?, head))
@@ -70,15 +55,15 @@ impl<'a> Pending<'a> {
     /// Returns the meaning of the response of an authentication server, and applies it to the request.
     pub fn auth_verdict(
         &self,
-        server: AuthServer<'a>,
+        server: &'a ForwardAuth,
         response: (StatusCode, &HeaderMap),
         request: &mut Parts,
         effects: &mut Effects<'a>,
     ) -> Verdict {
         for (_, mirrored) in &mut effects.mirrors {
-            server.0.remove_identity(&mut mirrored.headers);
+            server.remove_identity(&mut mirrored.headers);
         }
-        server.0.conclude(response, &self.matched, request, &mut effects.cookies)
+        server.conclude(response, &self.matched, request, &mut effects.cookies)
     }
 
     /// Returns the service to which a route of this gateway forwards a URL, and applies its filters to `head`.
