@@ -1,7 +1,6 @@
 //! Socket of a client, which tells the registry of connections about its progress.
 
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,10 +34,6 @@ impl ClientSocket {
         socket_memory::track(&stream);
         *usage.descriptor.lock() = Some(stream.as_raw_fd());
         Ok(ClientSocket { stream, usage })
-    }
-
-    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.stream.local_addr()
     }
 
     fn progressed<T>(&self, result: T) -> Poll<T> {

@@ -123,8 +123,8 @@ async fn establish(
     address: SocketAddr,
     mut peer: IpAddr,
 ) -> Result<Option<Established>, BoxError> {
-    let mut stream = ClientSocket::new(stream, guard.usage.clone())?;
     let destination = stream.local_addr()?;
+    let mut stream = ClientSocket::new(stream, guard.usage.clone())?;
     if guard.state.trusted_proxies.sends_proxy_protocol(peer) {
         peer = read_proxy_header(&mut stream).await?.unwrap_or(peer);
     }

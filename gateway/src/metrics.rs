@@ -92,20 +92,14 @@ impl RouteMetrics {
 // === impl Metrics ===
 
 impl Metrics {
-    /// Returns all metrics. `memory` is the usage and the limit, in bytes.
+    /// Returns all metrics. `used` and `limit` are bytes of memory.
     pub(crate) fn render<'a>(
         &'a self,
         routes: impl Iterator<Item = &'a RouteMetrics>,
-        memory: (u64, u64),
+        (used, limit): (u64, u64),
     ) -> String {
         let routes: Vec<&RouteMetrics> = routes.chain([&self.unrouted]).collect();
         let mut snapshot = Snapshot::default();
-        self.add_process(memory, &mut snapshot);
-        add_routes(&routes, &mut snapshot);
-        snapshot.text()
-    }
-
-    fn add_process(&self, (used, limit): (u64, u64), snapshot: &mut Snapshot) {
         for (name, help, value) in [
             ("connections_total", "Accepted connections", self.connections.get()),
             ("open_connections", "Open connections of clients", self.open_connections.get()),
@@ -130,6 +124,9 @@ impl Metrics {
         ] {
             snapshot.add_value(&format!("orlop_gateway_{name}"), help, value as f64);
         }
+
+        add_routes(&routes, &mut snapshot);
+        snapshot.text()
     }
 }
 

@@ -78,7 +78,7 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
 
     let may_pause = !is_http1
         && incoming.size_hint().exact().is_none()
-        && upstream.is_some_and(|upstream| upstream.protocol() == BackendProtocol::Http2);
+        && upstream.is_some_and(|upstream| upstream.protocol == BackendProtocol::Http2);
     let body = RequestBody::new(incoming, route.and_then(|route| route.max_body_bytes), may_pause);
 
     // With HTTP/2, hyper would send a body even in the response to a HEAD request.

@@ -215,7 +215,7 @@ impl Supervisor {
     /// Waits until the process has exited. New connections then wait in the sockets' queues for the next one.
     async fn process_lost(&mut self) {
         match &mut self.process {
-            Some(process) => process.closed().await,
+            Some(process) => process.channel.closed().await,
             None => std::future::pending().await,
         }
         warn!("the gateway process has exited, restarting it");

@@ -47,7 +47,7 @@ const STREAM_WINDOW: u32 = 256 << 10;
 
 /// Compiled [`Service`].
 pub(crate) struct Upstream {
-    protocol: BackendProtocol,
+    pub(crate) protocol: BackendProtocol,
     pub(crate) tls: Option<Arc<Connector>>,
     pub(crate) endpoints: Vec<Arc<Endpoint>>,
     /// Present while the last pod is replaced, and shortly after.
@@ -146,10 +146,6 @@ impl Upstream {
 
         let next = AtomicUsize::new(previous.map_or(0, |previous| previous.next.load(Ordering::Relaxed)));
         Upstream { protocol, tls, endpoints, hold, next }
-    }
-
-    pub(crate) fn protocol(&self) -> BackendProtocol {
-        self.protocol
     }
 
     /// Selects the endpoints in turn. `failed` and those that were recently unreachable are used only if there is no other.

@@ -58,20 +58,17 @@ impl Match {
 impl PathMatch {
     /// Returns whether it matches the path of a request. Compiles it.
     pub fn matches(&self, request_path: &str) -> bool {
-        let matcher =
-            Matcher::new(&Match { path: self.clone(), ..Match::default() }, &mut Patterns::default());
-        matcher
-            .ok()
-            .zip(path::normalize(request_path))
-            .is_some_and(|(matcher, path)| matcher.matches_path(&path))
+        let Ok(matcher) = self.compile() else { return false };
+        path::normalize(request_path).is_some_and(|path| matcher.matches_path(&path))
+    }
+
+    fn compile(&self) -> Result<Matcher, RouteError> {
+        Matcher::new(&Match { path: self.clone(), ..Match::default() }, &mut Patterns::default())
     }
 
     /// Returns whether it matches some of the `paths`, and `other` matches all these with a higher precedence. Compiles both.
     pub fn is_shadowed_by(&self, other: &PathMatch, paths: &[&str]) -> bool {
-        let compile = |path: &PathMatch| {
-            Matcher::new(&Match { path: path.clone(), ..Match::default() }, &mut Patterns::default())
-        };
-        let (Ok(own), Ok(other)) = (compile(self), compile(other)) else { return false };
+        let (Ok(own), Ok(other)) = (self.compile(), other.compile()) else { return false };
         other.precedence() > own.precedence()
             && paths.iter().any(|path| own.matches_path(path))
             && paths.iter().all(|path| !own.matches_path(path) || other.matches_path(path))

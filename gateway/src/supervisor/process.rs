@@ -24,7 +24,7 @@ pub(super) struct Process {
     pid: u32,
     /// Unlike the ID, it never refers to another process.
     pidfd: OwnedFd,
-    channel: Channel,
+    pub(super) channel: Channel,
     dir: Arc<SocketDir>,
 }
 
@@ -124,11 +124,6 @@ impl Process {
             Ok(_) => self.dir.remove(self.pid),
             Err(_) => self.kill(),
         }
-    }
-
-    /// Waits until the process has exited, or has broken the protocol.
-    pub(super) async fn closed(&mut self) {
-        self.channel.closed().await;
     }
 
     pub(super) fn kill(self) {
