@@ -8,6 +8,8 @@ use gateway_core::error_counts::outcome::Outcome;
 use gateway_core::error_counts::{ErrorLog, Query, RouteCounts, Sample, Tracker};
 use parking_lot::Mutex;
 
+use crate::throttle::Throttle;
+
 /// Minimum time between the starts of two rounds of probes of a route.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -16,7 +18,7 @@ pub(crate) struct ErrorCounts {
     created: Instant,
     log: Mutex<ErrorLog>,
     tracker: Mutex<Tracker>,
-    last_round: Mutex<Option<Instant>>,
+    rounds: Throttle,
 }
 
 impl Default for ErrorCounts {
@@ -25,7 +27,7 @@ impl Default for ErrorCounts {
             created: Instant::now(),
             log: Mutex::default(),
             tracker: Mutex::default(),
-            last_round: Mutex::default(),
+            rounds: Throttle::default(),
         }
     }
 }
@@ -72,11 +74,6 @@ impl ErrorCounts {
 
     /// Returns whether a round of probes may start now, and if so notes that it has.
     pub(crate) fn begin_round(&self) -> bool {
-        let mut last = self.last_round.lock();
-        let is_due = last.is_none_or(|last| last.elapsed() >= ROUND_INTERVAL);
-        if is_due {
-            *last = Some(Instant::now());
-        }
-        is_due
+        self.rounds.allows(ROUND_INTERVAL)
     }
 }

@@ -27,9 +27,9 @@ use crate::access_log::AccessLog;
 use crate::connection;
 use crate::control::{Channel, Command, Launch, SocketDir};
 use crate::error_reports;
-use crate::log_limit::LogLimit;
 use crate::snapshot::Snapshot;
 use crate::state::{ConnectionGuard, State};
+use crate::throttle::{Throttle, WARNING_INTERVAL};
 use crate::upstream::{Endpoint, SWEEP_INTERVAL};
 use memory::{MemoryLimit, Pressure};
 
@@ -180,8 +180,8 @@ impl Server {
     }
 
     async fn evict_under_pressure(self: Arc<Self>) {
-        let share_warnings = LogLimit::default();
-        let backlog_warnings = LogLimit::default();
+        let share_warnings = Throttle::default();
+        let backlog_warnings = Throttle::default();
         let mut used = 0;
         let mut measuring = Duration::ZERO;
         loop {
@@ -198,7 +198,7 @@ impl Server {
             let evicted = self.state.clients.evict_surplus(self.memory.pressure() != Pressure::None);
             self.state.metrics.evicted_connections.add(evicted.len() as u64);
             if let Some(client) = evicted.first()
-                && share_warnings.allows()
+                && share_warnings.allows(WARNING_INTERVAL)
             {
                 warn!(
                     "the gateway is short of memory or file descriptors, and limits {} to {} connections and requests; \
@@ -212,7 +212,7 @@ impl Server {
             let slow =
                 if evicted.is_empty() { self.state.clients.evict_backlog(self.memory.used()) } else { 0 };
             self.state.metrics.evicted_connections.add(slow as u64);
-            if slow > 0 && backlog_warnings.allows() {
+            if slow > 0 && backlog_warnings.allows(WARNING_INTERVAL) {
                 warn!(
                     "the gateway is short of memory, and closes connections of slow clients; raise --gateway-memory-limit"
                 );

@@ -25,9 +25,9 @@ use tracing::warn;
 use crate::BoxError;
 use crate::hold::Hold;
 use crate::last_error::LastError;
-use crate::log_limit::LogLimit;
 use crate::request_body::BackendBody;
 use crate::tcp::{self, Stream};
+use crate::throttle::{Throttle, WARNING_INTERVAL};
 use crate::tls::backend::Connector;
 
 /// Time between calls of [`Upstream::sweep`]. An idle connection is closed by the second one, so within 4 seconds. That
@@ -64,7 +64,7 @@ pub(crate) struct Endpoint {
     avoided: AtomicU8,
     /// Whether it is a pod that was started for waiting requests, and has accepted no connection yet.
     is_starting: AtomicBool,
-    warnings: LogLimit,
+    warnings: Throttle,
     pub(crate) last_error: LastError,
     /// One for each worker.
     pools: Box<[Mutex<Vec<Pooled>>]>,
@@ -135,7 +135,7 @@ impl Upstream {
                     tls: tls.clone(),
                     avoided,
                     is_starting: AtomicBool::new(service.idle_service.is_some() || hold.is_some()),
-                    warnings: LogLimit::default(),
+                    warnings: Throttle::default(),
                     last_error: LastError::default(),
                     pools,
                     abandoned,
@@ -360,7 +360,7 @@ impl Endpoint {
         // A refused connection is expected while the endpoint is starting.
         if let Err(error) = &result
             && !(self.is_starting.load(Ordering::Relaxed) && error.kind() == io::ErrorKind::ConnectionRefused)
-            && self.warnings.allows()
+            && self.warnings.allows(WARNING_INTERVAL)
         {
             warn!(%error, "the gateway cannot connect to the endpoint {}", self.address);
         }

@@ -10,8 +10,8 @@ use gateway_core::client_share::PRESSURE_PERCENT;
 use parking_lot::Mutex;
 use tracing::warn;
 
-use crate::log_limit::LogLimit;
 use crate::socket_memory;
+use crate::throttle::{Throttle, WARNING_INTERVAL};
 
 /// Share of the limit from which connections are refused. The rest is for open connections.
 const REFUSAL_PERCENT: u64 = 80;
@@ -32,7 +32,7 @@ pub(super) struct MemoryLimit {
     release_memory: fn(),
     /// Time when memory was last released.
     released_at: Mutex<Option<Instant>>,
-    warnings: LogLimit,
+    warnings: Throttle,
 }
 
 /// Usage of memory, relative to the limit.
@@ -55,7 +55,7 @@ impl MemoryLimit {
             sockets: AtomicU64::new(0),
             release_memory,
             released_at: Mutex::default(),
-            warnings: LogLimit::default(),
+            warnings: Throttle::default(),
         })
     }
 
@@ -113,7 +113,7 @@ impl MemoryLimit {
             (self.release_memory)();
             (pressure, *released_at) = (measure(), Some(Instant::now()));
         }
-        if pressure == Pressure::Critical && self.warnings.allows() {
+        if pressure == Pressure::Critical && self.warnings.allows(WARNING_INTERVAL) {
             warn!(
                 "the gateway refuses new connections: it uses {REFUSAL_PERCENT}% of its memory; raise --gateway-memory-limit"
             );
