@@ -229,9 +229,13 @@ fn serve_dns(config: &ProxyConfig, zone: &Arc<ArcSwap<ClusterZone>>) -> io::Resu
 /// If the namespace cannot be entered or the kernel rejects the change.
 pub fn remove(netns: Option<&Path>) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
-        proxier::remove(netns)?;
-        network_policy::remove(&proxier::open_socket(netns)?).map_err(Error::Install)?;
-        service_device::remove_device(&open_links(netns)?).await.map_err(Error::ServiceDevice)
+        let socket = proxier::open_socket(netns)?;
+        for family in IpFamily::ALL {
+            nft_rules::remove(&socket, family).map_err(Error::Install)?;
+            network_policy::remove(&socket, family).map_err(Error::Install)?;
+        }
+
+        open_links(netns)?.delete_link(service_device::DEVICE).await.map_err(Error::ServiceDevice)
     })
 }
 

@@ -21,9 +21,9 @@ pub fn install(bridge: &str, cidr: impl Into<IpNet>) -> Result<(), NetlinkError>
 /// If the kernel rejects the change.
 pub fn remove(bridge: &str) -> Result<(), NetlinkError> {
     let socket = Socket::open()?;
-    families(&socket, bridge)?
-        .into_iter()
-        .try_for_each(|it| nftables::remove_table(&socket, it, &table_name(bridge)))
+    let remove =
+        |family| nftables::remove_table_if_present(&socket, table_family(family), &table_name(bridge));
+    IpFamily::ALL.into_iter().try_for_each(remove)
 }
 
 /// Returns whether the rules of [`install`] exist.
@@ -31,16 +31,9 @@ pub fn remove(bridge: &str) -> Result<(), NetlinkError> {
 /// # Errors
 /// If the kernel rejects the request.
 pub fn is_installed(bridge: &str) -> Result<bool, NetlinkError> {
-    Ok(!families(&Socket::open()?, bridge)?.is_empty())
-}
-
-/// Returns the families in which the table exists.
-fn families(socket: &Socket, bridge: &str) -> Result<Vec<u8>, NetlinkError> {
-    let mut found = Vec::new();
-    for family in IpFamily::ALL.map(table_family) {
-        found.extend(nftables::has_table(socket, family, &table_name(bridge))?.then_some(family));
-    }
-    Ok(found)
+    let socket = Socket::open()?;
+    let has_table = |family| nftables::has_table(&socket, table_family(family), &table_name(bridge));
+    Ok(has_table(IpFamily::V4)? || has_table(IpFamily::V6)?)
 }
 
 fn table_name(bridge: &str) -> String {

@@ -26,7 +26,7 @@ use client_core::reflector::{CacheChange, Indexer};
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, StreamExt};
-use hostnet::nfnetlink::{NetlinkError, Socket};
+use hostnet::nfnetlink::NetlinkError;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -42,6 +42,7 @@ use tracing::warn;
 
 pub use self::filter::PolicyFilter;
 pub use self::nft_rules::dropped_packets;
+pub(crate) use self::nft_rules::remove;
 use crate::ClusterCidrs;
 
 /// Maximum time for one step of a pod's start. The node agent then reports the error and tries again.
@@ -450,11 +451,6 @@ impl PolicyEnforcer {
             self.events.event(policy, EventType::Warning, "GatewayBlocked", message);
         }
     }
-}
-
-/// Removes the rules of both families. Succeeds if there are none.
-pub(crate) fn remove(socket: &Socket) -> Result<(), NetlinkError> {
-    IpFamily::ALL.into_iter().try_for_each(|family| nft_rules::remove(socket, family))
 }
 
 async fn blocking<T: Send + 'static>(

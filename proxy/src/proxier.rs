@@ -34,15 +34,6 @@ pub struct Proxier {
     fallback_backends: BTreeSet<IpAddr>,
 }
 
-/// Removes the service rules of both families in the network namespace at `netns`.
-pub(crate) fn remove(netns: Option<&Path>) -> Result<(), Error> {
-    let socket = open_socket(netns)?;
-    IpFamily::ALL
-        .into_iter()
-        .try_for_each(|family| nft_rules::remove(&socket, family))
-        .map_err(Error::Install)
-}
-
 pub(crate) fn open_socket(netns: Option<&Path>) -> Result<Socket, Error> {
     let opened = netns::run_in(netns, || Socket::open().map_err(std::io::Error::other)).flatten();
     opened.map_err(|source| Error::Open { socket: "a netfilter netlink socket", source })

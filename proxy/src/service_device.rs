@@ -11,7 +11,7 @@ use hostnet::links::Netlink;
 use crate::ClusterCidrs;
 
 /// Name of the device. It is a bridge without ports, because every host that runs pods supports bridges.
-const DEVICE: &str = "orlop-services";
+pub const DEVICE: &str = "orlop-services";
 /// MAC address of the device, which no packet ever carries.
 const MAC: [u8; 6] = [0x0a, 0x58, 0, 0, 0, 1];
 
@@ -78,9 +78,4 @@ impl AdditionalRoutes {
         self.applied = Some(ranges.to_vec());
         Ok(())
     }
-}
-
-/// Removes the device and its routes.
-pub async fn remove_device(links: &Netlink) -> Result<(), NetError> {
-    links.delete_link(DEVICE).await
 }
