@@ -16,7 +16,7 @@ use std::{io, str};
 use arc_swap::ArcSwap;
 use hickory_server::net::runtime::Time;
 use hickory_server::net::xfer::Protocol;
-use hickory_server::proto::op::{Edns, Message, Metadata, OpCode, ResponseCode};
+use hickory_server::proto::op::{Edns, Header, HeaderCounts, Message, Metadata, OpCode, ResponseCode};
 use hickory_server::proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_server::proto::rr::{Name, RData, RecordType};
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
@@ -121,18 +121,11 @@ impl RequestHandler for DnsHandler {
             &sections.additionals,
         );
 
-        match response.send_response(message).await {
-            Ok(info) => info,
-            Err(error) => {
-                // The client will retry.
-                debug!(%error, "cannot send DNS response");
-                hickory_server::proto::op::Header {
-                    metadata,
-                    counts: hickory_server::proto::op::HeaderCounts::default(),
-                }
-                .into()
-            }
-        }
+        response.send_response(message).await.unwrap_or_else(|error| {
+            // The client will retry.
+            debug!(%error, "cannot send DNS response");
+            Header { metadata, counts: HeaderCounts::default() }.into()
+        })
     }
 }
 
@@ -157,15 +150,8 @@ impl DnsHandler {
         self.activity.answered.fetch_add(1, Ordering::Relaxed);
 
         if let Ok(info) = request.request_info() {
-            let query = info.query.original();
             let is_empty = sections.answers.is_empty();
-            self.lookups.record(
-                request.src().ip(),
-                query.name(),
-                query.query_type(),
-                sections.code,
-                is_empty,
-            );
+            self.lookups.record(request.src().ip(), info.query.original(), sections.code, is_empty);
         }
 
         let query = Query {

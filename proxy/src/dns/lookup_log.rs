@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use api_typed::observation::FailedLookup;
-use hickory_server::proto::op::ResponseCode;
-use hickory_server::proto::rr::{Name, RecordType};
+use hickory_server::proto::op::{Query, ResponseCode};
+use hickory_server::proto::rr::RecordType;
 use parking_lot::Mutex;
 use proxy_core::lookups::{NXDOMAIN, RecentLookups};
 
@@ -34,15 +34,8 @@ impl LookupLog {
     }
 
     /// Records a query for an IPv4 address. Programs try other types without needing them.
-    pub(super) fn record(
-        &self,
-        client: IpAddr,
-        name: &Name,
-        kind: RecordType,
-        code: ResponseCode,
-        is_empty: bool,
-    ) {
-        if kind != RecordType::A {
+    pub(super) fn record(&self, client: IpAddr, query: &Query, code: ResponseCode, is_empty: bool) {
+        if query.query_type() != RecordType::A {
             return;
         }
         let failure = match code {
@@ -51,7 +44,7 @@ impl LookupLog {
             ResponseCode::Refused => Some("REFUSED"),
             _ => Some("SERVFAIL"),
         };
-        self.lookups.lock().record(self.now(), client, failure, || name.to_ascii());
+        self.lookups.lock().record(self.now(), client, failure, || query.name().to_ascii());
     }
 
     fn now(&self) -> u64 {
