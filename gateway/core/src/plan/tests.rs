@@ -108,12 +108,12 @@ impl Fixture {
                 Check::Limit(limit) => Verdict::Respond(limit.refusal()),
                 Check::Password(it) if it.has_user && it.hash.verify(&it.password) => Verdict::Allow,
                 Check::Password(it) => Verdict::Respond(it.refusal()),
-                Check::ForwardAuth(server) => match pending.auth_request(*server, request, &mut || 0) {
+                Check::ForwardAuth(server) => match pending.auth_request(server, request, &mut || 0) {
                     Ok((service, head)) => {
                         auth_request = Some((service.to_owned(), head));
                         let status = self.auth_response.0.try_into().unwrap();
                         let headers = headers(self.auth_response.1);
-                        pending.auth_verdict(*server, (status, &headers), request, &mut plan.effects)
+                        pending.auth_verdict(server, (status, &headers), request, &mut plan.effects)
                     }
                     Err(failure) => Verdict::Respond(failure.response(false)),
                 },

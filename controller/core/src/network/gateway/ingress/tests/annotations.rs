@@ -94,7 +94,7 @@ fn send(config: &Config, text: &str) -> String {
             Check::Password(it) if it.has_user && it.hash.verify(&it.password) => {}
             Check::Password(_) => return "401".to_owned(),
             Check::ForwardAuth(server) => {
-                let asked = pending.auth_request(*server, &request, &mut || 0);
+                let asked = pending.auth_request(server, &request, &mut || 0);
                 return asked
                     .map_or("503".to_owned(), |(service, head)| format!("auth {service} {}", head.uri));
             }
