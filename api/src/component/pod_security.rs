@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use self::checks::PodView;
 pub use self::checks::Violation;
-use self::policy::LevelVersion;
+use self::policy::{LevelVersion, SecurityVersion};
 
 mod baseline;
 mod checks;
@@ -13,10 +13,12 @@ mod restricted;
 
 /// Returns the violations of a pod or pod template.
 pub fn violations(standard: LevelVersion, pod: &Value) -> Vec<Violation> {
-    checks::violations(
-        standard,
-        &PodView { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] },
-    )
+    let minor = match standard.version {
+        SecurityVersion::Latest => u32::MAX,
+        SecurityVersion::Minor(minor) => minor,
+    };
+    let pod = PodView { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"], minor };
+    checks::violations(standard.level, &pod)
 }
 
 /// Describes violations as the messages of Kubernetes do.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::json::fields::items;
+use crate::json::fields::{entries, items, text};
 use serde_json::Value;
 
 use super::checks::{
@@ -53,11 +53,7 @@ pub(super) fn app_armor(pod: &PodView<'_>) -> Option<Violation> {
         (!matches!(kind, "RuntimeDefault" | "Localhost")).then_some(kind)
     });
     let allowed = |value: &str| matches!(value, "" | "runtime/default") || value.starts_with("localhost/");
-    let annotations: BTreeSet<String> = pod
-        .annotations
-        .as_object()
-        .into_iter()
-        .flatten()
+    let annotations: BTreeSet<String> = entries(pod.annotations)
         .filter_map(|(key, value)| Some((key, value.as_str()?)))
         .filter(|(key, value)| key.starts_with(APP_ARMOR) && !allowed(value))
         .map(|(key, value)| format!("{key}={value:?}"))
@@ -77,13 +73,9 @@ pub(super) fn app_armor(pod: &PodView<'_>) -> Option<Violation> {
 
 /// Rejects capabilities beyond the default set of containers.
 pub(super) fn capabilities(pod: &PodView<'_>) -> Option<Violation> {
-    let mut added = BTreeSet::new();
-    let containers = pod.containers_where(|container| {
-        let extra: Vec<&str> = strings(&container["securityContext"]["capabilities"]["add"])
-            .filter(|capability| !CAPABILITIES.contains(capability))
-            .collect();
-        added.extend(extra.iter().copied());
-        !extra.is_empty()
+    let (containers, added) = pod.find_in_containers(|container| {
+        let added = strings(&container["securityContext"]["capabilities"]["add"]);
+        added.filter(|capability| !CAPABILITIES.contains(capability)).collect()
     });
     let text = format!("must not include {} in securityContext.capabilities.add", quoted(added));
     violated_by(&containers, "non-default capabilities", &text)
@@ -109,12 +101,9 @@ pub(super) fn host_path(pod: &PodView<'_>) -> Option<Violation> {
 }
 
 pub(super) fn host_ports(pod: &PodView<'_>) -> Option<Violation> {
-    let mut ports = BTreeSet::new();
-    let containers = pod.containers_where(|container| {
+    let (containers, ports) = pod.find_in_containers(|container| {
         let used = items(&container["ports"]).iter().filter_map(|port| port["hostPort"].as_u64());
-        let used: Vec<String> = used.filter(|port| *port != 0).map(|port| port.to_string()).collect();
-        ports.extend(used.iter().cloned());
-        !used.is_empty()
+        used.filter(|port| *port != 0).map(|port| port.to_string()).collect::<Vec<String>>()
     });
     let uses = uses(containers.len(), "hostPort", ports.len());
     let ports: Vec<String> = ports.into_iter().collect();
@@ -123,8 +112,7 @@ pub(super) fn host_ports(pod: &PodView<'_>) -> Option<Violation> {
 
 /// Rejects probes and lifecycle hooks that connect to another host than the pod.
 pub(super) fn probe_hosts(pod: &PodView<'_>) -> Option<Violation> {
-    let mut hosts = BTreeSet::new();
-    let mut containers = pod.containers_where(|container| {
+    let (mut containers, hosts) = pod.find_in_containers(|container| {
         let hooks = &container["lifecycle"];
         let handlers = [
             &container["livenessProbe"],
@@ -133,14 +121,10 @@ pub(super) fn probe_hosts(pod: &PodView<'_>) -> Option<Violation> {
             &hooks["postStart"],
             &hooks["preStop"],
         ];
-        let remote_hosts: Vec<&str> = handlers
+        let hosts = handlers
             .into_iter()
-            .flat_map(|handler| [&handler["httpGet"]["host"], &handler["tcpSocket"]["host"]])
-            .filter_map(Value::as_str)
-            .filter(|host| !host.is_empty())
-            .collect();
-        hosts.extend(remote_hosts.iter().copied());
-        !remote_hosts.is_empty()
+            .flat_map(|handler| [&handler["httpGet"]["host"], &handler["tcpSocket"]["host"]]);
+        hosts.map(text).filter(|host| !host.is_empty()).collect::<Vec<&str>>()
     });
     containers.sort_unstable();
     containers.dedup();
@@ -155,30 +139,16 @@ pub(super) fn privileged(pod: &PodView<'_>) -> Option<Violation> {
 
 /// Rejects a `procMount` that unmasks `/proc`.
 pub(super) fn proc_mount(pod: &PodView<'_>) -> Option<Violation> {
-    let mut kinds = BTreeSet::new();
-    let containers = pod.containers_where(|container| {
+    let (containers, kinds) = pod.find_in_containers(|container| {
         let kind = container["securityContext"]["procMount"].as_str().filter(|kind| *kind != "Default");
-        kinds.extend(kind);
-        kind.is_some()
+        Vec::from_iter(kind)
     });
     let text = format!("must not set securityContext.procMount to {}", quoted(kinds));
     violated_by(&containers, "procMount", &text)
 }
 
-/// Pods with their own user namespace may unmask `/proc`.
-pub(super) fn proc_mount_1_35(pod: &PodView<'_>) -> Option<Violation> {
-    if pod.has_user_namespace() { None } else { proc_mount(pod) }
-}
-
 pub(super) fn se_linux(pod: &PodView<'_>) -> Option<Violation> {
-    se_linux_of(pod, &["", "container_t", "container_init_t", "container_kvm_t"])
-}
-
-pub(super) fn se_linux_1_31(pod: &PodView<'_>) -> Option<Violation> {
-    se_linux_of(pod, &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"])
-}
-
-fn se_linux_of(pod: &PodView<'_>, allowed: &[&str]) -> Option<Violation> {
+    const TYPES: [&str; 4] = ["", "container_t", "container_init_t", "container_kvm_t"];
     let mut types = BTreeSet::new();
     let mut user = false;
     let mut role = false;
@@ -187,7 +157,7 @@ fn se_linux_of(pod: &PodView<'_>, allowed: &[&str]) -> Option<Violation> {
         let kind = option("type");
         let has_user = !option("user").is_empty();
         let has_role = !option("role").is_empty();
-        let bad_type = !allowed.contains(&kind.as_str());
+        let bad_type = !TYPES.contains(&kind.as_str()) && (kind != "container_engine_t" || pod.minor < 31);
         (user, role) = (user | has_user, role | has_role);
         if bad_type {
             types.insert(kind);
@@ -250,9 +220,9 @@ pub(super) fn seccomp(pod: &PodView<'_>) -> Option<Violation> {
     )
 }
 
-/// Rejects the sysctls that a minor version of Kubernetes does not allow.
-pub(super) fn sysctls(pod: &PodView<'_>, minor: u32) -> Option<Violation> {
-    let allowed = |sysctl: &str| SYSCTLS.iter().any(|(name, since)| *name == sysctl && *since <= minor);
+/// Rejects the sysctls that the version of the rules does not allow.
+pub(super) fn sysctls(pod: &PodView<'_>) -> Option<Violation> {
+    let allowed = |sysctl: &str| SYSCTLS.iter().any(|(name, since)| *name == sysctl && *since <= pod.minor);
     let forbidden: Vec<&str> =
         items(&pod.security()["sysctls"]).iter().map(name).filter(|sysctl| !allowed(sysctl)).collect();
     (!forbidden.is_empty()).then(|| Violation { reason: "forbidden sysctls", detail: forbidden.join(", ") })

@@ -7,13 +7,15 @@ use std::collections::BTreeSet;
 use crate::json::fields::items;
 use serde_json::Value;
 
-use super::policy::{LevelVersion, SecurityLevel, SecurityVersion};
+use super::policy::SecurityLevel;
 use super::{baseline, restricted};
 
 /// A pod or a pod template.
 pub(super) struct PodView<'a> {
     pub annotations: &'a Value,
     pub spec: &'a Value,
+    /// Minor version of Kubernetes whose rules apply to the pod.
+    pub minor: u32,
 }
 
 /// Violation of a Pod Security level.
@@ -28,70 +30,43 @@ pub struct Violation {
 /// Checks a pod.
 type CheckFn = fn(&PodView<'_>) -> Option<Violation>;
 
-/// A check and its revisions. Each revision applies from a minor version of Kubernetes on.
-struct PodCheck {
-    level: SecurityLevel,
-    revisions: &'static [(u32, CheckFn)],
-    /// Minor version from which a stricter check replaces this one for restricted pods.
-    replaced_since: Option<u32>,
-}
-
-const fn baseline(revisions: &'static [(u32, CheckFn)]) -> PodCheck {
-    PodCheck { level: SecurityLevel::Baseline, revisions, replaced_since: None }
-}
-
-const fn replaced(since: u32, revisions: &'static [(u32, CheckFn)]) -> PodCheck {
-    PodCheck { level: SecurityLevel::Baseline, revisions, replaced_since: Some(since) }
-}
-
-const fn restricted(revisions: &'static [(u32, CheckFn)]) -> PodCheck {
-    PodCheck { level: SecurityLevel::Restricted, revisions, replaced_since: None }
-}
-
-/// All checks, in the order in which violations are reported.
-const CHECKS: &[PodCheck] = &[
-    baseline(&[(0, baseline::app_armor)]),
-    replaced(22, &[(0, baseline::capabilities)]),
-    baseline(&[(0, baseline::host_namespaces)]),
-    replaced(0, &[(0, baseline::host_path)]),
-    baseline(&[(0, baseline::host_ports)]),
-    baseline(&[(34, baseline::probe_hosts)]),
-    baseline(&[(0, baseline::privileged)]),
-    replaced(35, &[(0, baseline::proc_mount), (35, baseline::proc_mount_1_35)]),
-    baseline(&[(0, baseline::se_linux), (31, baseline::se_linux_1_31)]),
-    replaced(19, &[(0, baseline::seccomp_annotations), (19, baseline::seccomp)]),
-    baseline(&[
-        (0, |pod| baseline::sysctls(pod, 0)),
-        (27, |pod| baseline::sysctls(pod, 27)),
-        (29, |pod| baseline::sysctls(pod, 29)),
-        (32, |pod| baseline::sysctls(pod, 32)),
-    ]),
-    baseline(&[(0, baseline::host_process)]),
-    restricted(&[(8, restricted::escalation), (25, restricted::escalation_1_25)]),
-    restricted(&[(22, restricted::capabilities), (25, restricted::capabilities_1_25)]),
-    restricted(&[(35, baseline::proc_mount)]),
-    restricted(&[(0, restricted::volumes)]),
-    restricted(&[(0, restricted::non_root), (35, restricted::non_root_1_35)]),
-    restricted(&[(23, restricted::user), (35, restricted::user_1_35)]),
-    restricted(&[(19, restricted::seccomp), (25, restricted::seccomp_1_25)]),
-];
-
 /// Returns the violations of a pod.
-pub(super) fn violations(standard: LevelVersion, pod: &PodView<'_>) -> Vec<Violation> {
-    let minor = match standard.version {
-        SecurityVersion::Latest => u32::MAX,
-        SecurityVersion::Minor(minor) => minor,
-    };
-    CHECKS
-        .iter()
-        .filter(|check| check.level <= standard.level)
-        .filter(|check| {
-            standard.level != SecurityLevel::Restricted
-                || check.replaced_since.is_none_or(|since| minor < since)
-        })
-        .filter_map(|check| check.revisions.iter().rev().find(|(since, _)| *since <= minor))
-        .filter_map(|(_, check)| check(pod))
-        .collect()
+pub(super) fn violations(level: SecurityLevel, pod: &PodView<'_>) -> Vec<Violation> {
+    if level == SecurityLevel::Privileged {
+        return Vec::new();
+    }
+
+    let is_restricted = level == SecurityLevel::Restricted;
+    let restricted_since = |minor: u32| is_restricted && pod.minor >= minor;
+    let exempt_as_windows = pod.minor >= 25 && pod.spec["os"]["name"] == "windows";
+    // In a pod with its own user namespace, root has no root privileges on the node, and may unmask `/proc`.
+    let exempt_by_user_namespace = pod.minor >= 35 && pod.spec["hostUsers"] == false;
+
+    // Each check, and whether it applies, in the order in which violations are reported. For restricted pods, stricter
+    // checks replace some of the baseline.
+    let checks: &[(CheckFn, bool)] = &[
+        (baseline::app_armor, true),
+        (baseline::capabilities, !restricted_since(22)),
+        (baseline::host_namespaces, true),
+        (baseline::host_path, !is_restricted),
+        (baseline::host_ports, true),
+        (baseline::probe_hosts, pod.minor >= 34),
+        (baseline::privileged, true),
+        (baseline::proc_mount, !restricted_since(35) && !exempt_by_user_namespace),
+        (baseline::se_linux, true),
+        (baseline::seccomp_annotations, pod.minor < 19),
+        (baseline::seccomp, pod.minor >= 19 && !is_restricted),
+        (baseline::sysctls, true),
+        (baseline::host_process, true),
+        (restricted::escalation, restricted_since(8) && !exempt_as_windows),
+        (restricted::capabilities, restricted_since(22) && !exempt_as_windows),
+        (baseline::proc_mount, restricted_since(35)),
+        (restricted::volumes, is_restricted),
+        (restricted::non_root, is_restricted && !exempt_by_user_namespace),
+        (restricted::user, restricted_since(23) && !exempt_by_user_namespace),
+        (restricted::seccomp, restricted_since(19) && !exempt_as_windows),
+    ];
+    checks.iter().filter(|(_, applies)| *applies).filter_map(|(check, _)| check(pod)).collect()
 }
 
 // === impl PodView ===
@@ -109,17 +84,23 @@ impl<'a> PodView<'a> {
         self.containers().filter(is_bad).map(name).collect()
     }
 
+    /// Returns the names of the containers in which `find` finds forbidden values, and all of these values.
+    pub fn find_in_containers<T: Ord>(
+        &self,
+        find: impl Fn(&'a Value) -> Vec<T>,
+    ) -> (Vec<&'a str>, BTreeSet<T>) {
+        let mut names = Vec::new();
+        let mut values = BTreeSet::new();
+        for container in self.containers() {
+            let found = find(container);
+            names.extend((!found.is_empty()).then(|| name(container)));
+            values.extend(found);
+        }
+        (names, values)
+    }
+
     pub fn security(&self) -> &'a Value {
         &self.spec["securityContext"]
-    }
-
-    /// Whether the pod has its own user namespace (`hostUsers: false`).
-    pub fn has_user_namespace(&self) -> bool {
-        self.spec["hostUsers"] == false
-    }
-
-    pub fn is_windows(&self) -> bool {
-        self.spec["os"]["name"] == "windows"
     }
 
     /// Lists the pod and the containers that set a forbidden value; `None` if there are none.

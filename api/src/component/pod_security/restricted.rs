@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::json::fields::items;
+use crate::json::fields::{entries, items};
 use serde_json::Value;
 
 use super::baseline;
@@ -28,23 +28,13 @@ pub(super) fn escalation(pod: &PodView<'_>) -> Option<Violation> {
     violated_by(&containers, "allowPrivilegeEscalation != false", text)
 }
 
-pub(super) fn escalation_1_25(pod: &PodView<'_>) -> Option<Violation> {
-    if pod.is_windows() { None } else { escalation(pod) }
-}
-
 pub(super) fn capabilities(pod: &PodView<'_>) -> Option<Violation> {
-    let listed = |container: &'_ Value, list: &str| -> Vec<String> {
-        strings(&container["securityContext"]["capabilities"][list]).map(str::to_owned).collect()
-    };
-    let without_drop_all =
-        pod.containers_where(|container| !listed(container, "drop").iter().any(|name| name == "ALL"));
-    let mut added = BTreeSet::new();
-    let adding = pod.containers_where(|container| {
-        let more: Vec<String> =
-            listed(container, "add").into_iter().filter(|name| name != "NET_BIND_SERVICE").collect();
-        let any = !more.is_empty();
-        added.extend(more);
-        any
+    let without_drop_all = pod.containers_where(|container| {
+        !strings(&container["securityContext"]["capabilities"]["drop"]).any(|name| name == "ALL")
+    });
+    let (adding, added) = pod.find_in_containers(|container| {
+        let added = strings(&container["securityContext"]["capabilities"]["add"]);
+        added.filter(|name| *name != "NET_BIND_SERVICE").collect()
     });
     let mut details = Vec::new();
     if !without_drop_all.is_empty() {
@@ -57,33 +47,23 @@ pub(super) fn capabilities(pod: &PodView<'_>) -> Option<Violation> {
         details.push(format!(
             "{} must not include {} in securityContext.capabilities.add",
             with_names("container", &adding),
-            quoted(added.iter().map(String::as_str))
+            quoted(added)
         ));
     }
     (!details.is_empty())
         .then(|| Violation { reason: "unrestricted capabilities", detail: details.join("; ") })
 }
 
-pub(super) fn capabilities_1_25(pod: &PodView<'_>) -> Option<Violation> {
-    if pod.is_windows() { None } else { capabilities(pod) }
-}
-
 pub(super) fn volumes(pod: &PodView<'_>) -> Option<Violation> {
     let mut kinds = BTreeSet::new();
-    let volumes: Vec<&str> = items(&pod.spec["volumes"])
-        .iter()
-        .filter(|volume| {
-            let mut sources =
-                volume.as_object().into_iter().flatten().filter(|(_, source)| source.is_object());
-            let kind = sources.next().map_or("unknown", |(kind, _)| kind.as_str());
-            let bad = !VOLUMES.contains(&kind);
-            if bad {
-                kinds.insert(kind);
-            }
-            bad
-        })
-        .map(name)
-        .collect();
+    let mut volumes = Vec::new();
+    for volume in items(&pod.spec["volumes"]) {
+        let kind = entries(volume).find(|(_, source)| source.is_object()).map_or("unknown", |(kind, _)| kind);
+        if !VOLUMES.contains(&kind) {
+            kinds.insert(kind);
+            volumes.push(name(volume));
+        }
+    }
     let uses = uses(volumes.len(), "restricted volume type", kinds.len());
     let detail = format!("{} {uses} {}", with_names("volume", &volumes), quoted(kinds));
     (!volumes.is_empty()).then_some(Violation { reason: "restricted volume types", detail })
@@ -108,20 +88,11 @@ pub(super) fn non_root(pod: &PodView<'_>) -> Option<Violation> {
     })
 }
 
-/// In a pod with its own user namespace, root has no root privileges on the node.
-pub(super) fn non_root_1_35(pod: &PodView<'_>) -> Option<Violation> {
-    if pod.has_user_namespace() { None } else { non_root(pod) }
-}
-
 pub(super) fn user(pod: &PodView<'_>) -> Option<Violation> {
     let is_root = |context: &Value| context["runAsUser"].as_i64() == Some(0);
     let containers = pod.containers_where(|container| is_root(&container["securityContext"]));
     let setters = pod.offenders(is_root(pod.security()), &containers)?;
     violation("runAsUser=0", format!("{setters} must not set runAsUser=0"))
-}
-
-pub(super) fn user_1_35(pod: &PodView<'_>) -> Option<Violation> {
-    if pod.has_user_namespace() { None } else { user(pod) }
 }
 
 pub(super) fn seccomp(pod: &PodView<'_>) -> Option<Violation> {
@@ -137,8 +108,4 @@ pub(super) fn seccomp(pod: &PodView<'_>) -> Option<Violation> {
             with_names("container", &unset)
         ),
     })
-}
-
-pub(super) fn seccomp_1_25(pod: &PodView<'_>) -> Option<Violation> {
-    if pod.is_windows() { None } else { seccomp(pod) }
 }
