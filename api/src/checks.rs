@@ -116,14 +116,6 @@ impl ErrorList {
         }
     }
 
-    /// Checks a required name with a function of [`crate::names`].
-    pub(crate) fn required_name(&mut self, path: &FieldPath<'_>, name: &str, rule: fn(&str) -> Vec<String>) {
-        match name {
-            "" => self.required(path, ""),
-            name => self.reasons(path, name, rule(name)),
-        }
-    }
-
     /// Checks that `parent`, which is at `path`, has a string that is not empty in each of the `fields`.
     pub(crate) fn required_fields(&mut self, path: &FieldPath<'_>, parent: &Value, fields: &[&str]) {
         for field in fields.iter().filter(|field| parent[**field].as_str().is_none_or(str::is_empty)) {
@@ -131,8 +123,9 @@ impl ErrorList {
         }
     }
 
-    /// Checks a percentage such as `25%`, and that it is at most `max`.
-    pub(crate) fn percent(&mut self, path: &FieldPath<'_>, text: &str, max: u32) {
+    /// Checks a number that is not negative, or a percentage such as `25%` that is at most `max`, if it is set.
+    pub(crate) fn count_or_percent(&mut self, path: &FieldPath<'_>, value: &Value, max: u32) {
+        let Some(text) = value.as_str() else { return self.not_negative(path, value) };
         match text.strip_suffix('%').map(str::parse::<u32>) {
             Some(Ok(percent)) if percent <= max => {}
             Some(Ok(_)) => self.invalid(path, text, format!("must not be greater than {max}%")),
@@ -146,13 +139,6 @@ impl ErrorList {
             None | Some("") => self.required(path, ""),
             Some(text) if accepted.contains(&text) => {}
             Some(text) => self.add(FieldError::not_supported(path.to_string(), text, accepted)),
-        }
-    }
-
-    /// Checks that a string is one of the `accepted` values, if it is set.
-    pub(crate) fn optional_one_of(&mut self, path: &FieldPath<'_>, value: &Value, accepted: &[&str]) {
-        if value.as_str().is_some_and(|text| !text.is_empty()) {
-            self.one_of(path, value, accepted);
         }
     }
 

@@ -1,9 +1,7 @@
 //! Checks the CEL validation rules in the schema of a custom resource: syntax, types and estimated cost.
 
-use serde_json::Value;
-
-use super::{ErrorList, FieldPath};
-use crate::json::fields::{entries, is_set, items, text};
+use super::{ErrorList, Field, FieldPath};
+use crate::json::fields::is_set;
 use crate::schema::structural::{StructuralSchema, ValidationRule};
 use crate::validation_rules::{self, CompiledRule, RuleError};
 
@@ -33,15 +31,15 @@ struct NodeContext {
     max_count: Option<u64>,
     /// Path of the enclosing list whose items cannot be matched with those of the old object.
     uncorrelated: Option<String>,
-    /// Whether the node is the root object or an embedded resource, which has `apiVersion`, `kind` and `metadata`.
-    is_resource: bool,
+    /// Whether the node is the root object.
+    is_root: bool,
 }
 
 /// Checks all rules of a schema.
-pub fn check(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+pub fn check(schema: Field<'_, '_>, errors: &mut ErrorList) {
     let mut costs = RuleCosts::default();
-    let context = NodeContext { max_count: Some(1), uncorrelated: None, is_resource: true };
-    check_node(schema, path, &context, &mut costs, errors);
+    let context = NodeContext { max_count: Some(1), uncorrelated: None, is_root: true };
+    check_node(schema, &context, &mut costs, errors);
     if costs.total <= SCHEMA_LIMIT {
         return;
     }
@@ -54,90 +52,64 @@ pub fn check(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
         errors.add(crate::field_error::FieldError::forbidden(field_path.clone(), detail));
     }
     let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-    errors.forbidden(path, cost_error(subject, costs.total, SCHEMA_LIMIT));
+    errors.forbidden(&schema, cost_error(subject, costs.total, SCHEMA_LIMIT));
 }
 
-fn check_node(
-    schema: &Value,
-    path: &FieldPath<'_>,
-    context: &NodeContext,
-    costs: &mut RuleCosts,
-    errors: &mut ErrorList,
-) {
-    if is_set(&schema["x-kubernetes-validations"]) {
-        check_rules(schema, path, context, costs, errors);
+fn check_node(schema: Field<'_, '_>, context: &NodeContext, costs: &mut RuleCosts, errors: &mut ErrorList) {
+    if is_set(&schema.value["x-kubernetes-validations"]) {
+        check_rules(schema, context, costs, errors);
     }
-    let field = NodeContext { is_resource: false, ..context.clone() };
-    let properties = path.field("properties");
-    for (name, property) in entries(&schema["properties"]) {
-        check_node(property, &properties.entry(name), &embedded(&field, property), costs, errors);
+    let field = NodeContext { is_root: false, ..context.clone() };
+    for (_, property) in schema.get("properties").entries() {
+        check_node(property, &field, costs, errors);
     }
     let item_context = |max_field: &str| {
-        let max_count = context
-            .max_count
-            .zip(schema[max_field].as_u64())
-            .map(|(outer, inner)| outer.saturating_mul(inner));
-        NodeContext { max_count, ..field.clone() }
+        let counts = context.max_count.zip(schema.value[max_field].as_u64());
+        NodeContext { max_count: counts.map(|(outer, inner)| outer.saturating_mul(inner)), ..field.clone() }
     };
-    if schema["additionalProperties"].is_object() {
-        let inner = item_context("maxProperties");
-        let schema = &schema["additionalProperties"];
-        check_node(schema, &path.field("additionalProperties"), &embedded(&inner, schema), costs, errors);
+    if schema.value["additionalProperties"].is_object() {
+        check_node(schema.get("additionalProperties"), &item_context("maxProperties"), costs, errors);
     }
-    if schema["items"].is_object() {
+    if schema.value["items"].is_object() {
         let mut inner = item_context("maxItems");
-        if text(&schema["x-kubernetes-list-type"]) != "map" && inner.uncorrelated.is_none() {
-            inner.uncorrelated = Some(path.to_string());
+        if schema.text_of("x-kubernetes-list-type") != "map" && inner.uncorrelated.is_none() {
+            inner.uncorrelated = Some(schema.to_string());
         }
-        let schema = &schema["items"];
-        check_node(schema, &path.field("items"), &embedded(&inner, schema), costs, errors);
+        check_node(schema.get("items"), &inner, costs, errors);
     }
 }
 
-fn embedded(context: &NodeContext, schema: &Value) -> NodeContext {
-    NodeContext { is_resource: schema["x-kubernetes-embedded-resource"] == true, ..context.clone() }
-}
-
-fn check_rules(
-    schema: &Value,
-    path: &FieldPath<'_>,
-    context: &NodeContext,
-    costs: &mut RuleCosts,
-    errors: &mut ErrorList,
-) {
-    let node = StructuralSchema::read(schema);
-    let field_path = path.field("x-kubernetes-validations");
-    for (at, rule) in items(&schema["x-kubernetes-validations"]).iter().enumerate() {
-        let field_path = field_path.index(at);
-        let rule_path = field_path.field("rule");
-        let message_path = field_path.field("messageExpression");
-        errors.optional_one_of(&field_path.field("reason"), &rule["reason"], REASONS);
-        let message = text(&rule["message"]);
-        if message.contains('\n') {
-            errors.invalid(&field_path.field("message"), message, "message must not contain line breaks");
+fn check_rules(schema: Field<'_, '_>, context: &NodeContext, costs: &mut RuleCosts, errors: &mut ErrorList) {
+    let node = StructuralSchema::read(schema.value);
+    // These nodes have `apiVersion`, `kind` and `metadata`.
+    let is_resource = context.is_root || schema.value["x-kubernetes-embedded-resource"] == true;
+    for rule in schema.get("x-kubernetes-validations").items() {
+        let expression = rule.get("rule");
+        let message = rule.get("messageExpression");
+        rule.get("reason").empty_or_one_of(REASONS, errors);
+        if rule.text_of("message").contains('\n') {
+            rule.get("message").invalid("message must not contain line breaks", errors);
         }
-        if is_set(&rule["messageExpression"]) && text(&rule["messageExpression"]).trim().is_empty() {
-            errors.required(&message_path, "messageExpression must be non-empty if specified");
+        if is_set(message.value) && message.text().trim().is_empty() {
+            errors.required(&message, "messageExpression must be non-empty if specified");
             continue;
         }
-        if text(&rule["rule"]).trim().is_empty() {
-            errors.required(&rule_path, "rule is not specified");
+        if expression.text().trim().is_empty() {
+            errors.required(&expression, "rule is not specified");
             continue;
         }
-        let Some(parsed) = ValidationRule::read(rule) else { continue };
-        match validation_rules::compile(&parsed, &node, context.is_resource) {
-            Err(RuleError::Rule(error)) => errors.invalid(&rule_path, text(&rule["rule"]), error),
-            Err(RuleError::Message(error)) => {
-                errors.invalid(&message_path, text(&rule["messageExpression"]), error);
-            }
+        let Some(parsed) = ValidationRule::read(rule.value) else { continue };
+        match validation_rules::compile(&parsed, &node, is_resource) {
+            Err(RuleError::Rule(error)) => expression.invalid(error, errors),
+            Err(RuleError::Message(error)) => message.invalid(error, errors),
             Ok(compiled) => {
                 if let Some(list) = context.uncorrelated.as_ref().filter(|_| compiled.is_transition) {
                     let detail = format!(
                         "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
                     );
-                    errors.invalid(&rule_path, text(&rule["rule"]), detail);
+                    expression.invalid(detail, errors);
                 }
-                check_cost(&compiled, context, (&rule_path, &message_path), costs, errors);
+                check_cost(&compiled, context, (&*expression, &*message), costs, errors);
             }
         }
     }

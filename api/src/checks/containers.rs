@@ -67,9 +67,7 @@ fn check_common<'v>(
     resources::check_container(container.get("resources"), pod.claims, errors);
     check_resize_policy(container.get("resizePolicy"), pod.spec.text_of("restartPolicy"), errors);
     pod_security_context::check_container(container.get("securityContext"), pod.spec.value, errors);
-    if !used_names.insert(name.text()) {
-        errors.duplicate(&name, name.text());
-    }
+    name.unique(used_names, errors);
 }
 
 /// Checks an init container that is not a sidecar.
@@ -111,9 +109,7 @@ fn check_ports(ports: Field<'_, '_>, errors: &mut ErrorList) {
     for port in ports.items() {
         if let Some(name) = port.find("name") {
             name.check(names::port_name, errors);
-            if !used_names.insert(name.text()) {
-                errors.duplicate(&name, name.text());
-            }
+            name.unique(&mut used_names, errors);
         }
         match port.get("containerPort") {
             number if *number.value == 0 => errors.required(&number, ""),
@@ -147,9 +143,7 @@ fn check_host_ports(
 fn check_resize_policy(policies: Field<'_, '_>, pod_restart_policy: &str, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for policy in policies.items() {
-        if !seen.insert(policy.text_of("resourceName")) {
-            errors.duplicate(&policy, policy.text_of("resourceName"));
-        }
+        policy.get("resourceName").at(&policy).unique(&mut seen, errors);
         policy.get("resourceName").at(&policies).require_one_of(&["cpu", "memory"], errors);
         let restart = policy.get("restartPolicy").at(&policies);
         restart.require_one_of(&["NotRequired", "RestartContainer"], errors);

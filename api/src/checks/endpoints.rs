@@ -2,28 +2,22 @@
 
 use std::net::IpAddr;
 
-use serde_json::Value;
-
-use super::{ErrorList, FieldPath};
-use crate::json::fields::{items, text};
+use super::{ErrorList, Field, pod_spec};
 use crate::names;
 
-pub fn check_ports(object: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (index, port) in items(&object["ports"]).iter().enumerate() {
-        let field_path = path.index(index);
-        errors.port(&field_path.field("port"), &port["port"]);
-        errors.one_of(&field_path.field("protocol"), &port["protocol"], &["SCTP", "TCP", "UDP"]);
-        let name = text(&port["name"]);
-        if !name.is_empty() {
-            errors.reasons(&field_path.field("name"), name, names::dns1123_label(name));
-        }
+pub fn check_ports(ports: Field<'_, '_>, errors: &mut ErrorList) {
+    for port in ports.items() {
+        errors.port(&port.field("port"), &port.value["port"]);
+        port.get("protocol").require_one_of(&["SCTP", "TCP", "UDP"], errors);
+        port.get("name").empty_or_check(names::dns1123_label, errors);
     }
 }
 
-/// Rejects loopback, link-local, multicast and unspecified addresses: traffic to them would reach the node itself or
-/// its local network.
-pub fn check_special_ip(address: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let Ok(ip) = text(address).parse::<IpAddr>() else { return };
+/// Checks an IP address. Rejects loopback, link-local, multicast and unspecified addresses: traffic to them would reach
+/// the node itself or its local network.
+pub fn check_address(address: Field<'_, '_>, errors: &mut ErrorList) {
+    pod_spec::check_ip(address.value, &address, errors);
+    let Ok(ip) = address.text().parse::<IpAddr>() else { return };
     let link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -35,7 +29,7 @@ pub fn check_special_ip(address: &Value, path: &FieldPath<'_>, errors: &mut Erro
         (ip.is_multicast(), "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)"),
     ] {
         if special {
-            errors.invalid(path, address.clone(), detail);
+            address.invalid(detail, errors);
         }
     }
 }

@@ -1,12 +1,14 @@
 //! A value together with its path, for checks of deeply nested objects.
 
+use std::collections::BTreeSet;
 use std::ops::{Deref, RangeInclusive};
 
 use serde_json::Value;
 
 use super::{ErrorList, FieldPath};
 use crate::field_error::{ErrorKind, FieldError};
-use crate::json::fields::{is_set, items, text};
+use crate::json::fields::{entries, is_set, items, text};
+use crate::quantity::Quantity;
 
 /// Lists of containers in a pod spec, in the order in which Kubernetes visits them.
 pub(crate) const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -77,6 +79,11 @@ impl<'v, 'p> Field<'v, 'p> {
             .map(|(index, value)| Field { value, path: self.path.index(index) })
     }
 
+    /// Iterates over the entries of this map.
+    pub fn entries(&self) -> impl Iterator<Item = (&'v str, Field<'v, '_>)> {
+        entries(self.value).map(|(key, value)| (key, Field { value, path: self.path.entry(key) }))
+    }
+
     /// Visits all containers of this pod spec.
     pub fn each_container(&self, mut visit: impl FnMut(Field<'v, '_>)) {
         for name in CONTAINER_LISTS {
@@ -133,6 +140,20 @@ impl<'v, 'p> Field<'v, 'p> {
         }
     }
 
+    /// Same as [`Field::check`], but also accepts an empty string.
+    pub fn empty_or_check(&self, rule: fn(&str) -> Vec<String>, errors: &mut ErrorList) {
+        if !self.text().is_empty() {
+            self.check(rule, errors);
+        }
+    }
+
+    /// Checks that a string is not among those `seen` so far, and adds it to them.
+    pub fn unique(&self, seen: &mut BTreeSet<&'v str>, errors: &mut ErrorList) {
+        if !seen.insert(self.text()) {
+            errors.duplicate(self, self.text());
+        }
+    }
+
     /// Checks that a string is one of the `accepted` values, if it exists.
     pub fn one_of(&self, accepted: &[&str], errors: &mut ErrorList) {
         if self.value.as_str().is_some_and(|text| !accepted.contains(&text)) {
@@ -157,6 +178,20 @@ impl<'v, 'p> Field<'v, 'p> {
     pub fn in_range(&self, range: RangeInclusive<i64>, detail: &str, errors: &mut ErrorList) {
         if self.value.as_i64().is_some_and(|number| !range.contains(&number)) {
             self.invalid(detail, errors);
+        }
+    }
+
+    /// Checks that the numbers in these fields of an object are not negative, if they exist.
+    pub fn fields_not_negative(&self, names: &[&str], errors: &mut ErrorList) {
+        for name in names {
+            errors.not_negative(&self.get(name), &self.value[name]);
+        }
+    }
+
+    /// Checks that a quantity is not negative, if it exists.
+    pub fn quantity_not_negative(&self, errors: &mut ErrorList) {
+        if Quantity::from_json(self.value).is_some_and(|amount| amount.is_negative()) {
+            self.invalid("must be greater than or equal to 0", errors);
         }
     }
 

@@ -18,23 +18,23 @@ pub fn check(labels: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
 pub fn check_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     check(&selector["matchLabels"], &path.field("matchLabels"), errors);
     for expression in Field::new(selector, path).get("matchExpressions").items() {
-        let values = expression.get("values");
-        let has_values = !items(values.value).is_empty();
-        match expression.text_of("operator") {
-            "In" | "NotIn" if !has_values => {
-                errors.required(&values, "must be specified when `operator` is 'In' or 'NotIn'");
-            }
-            "Exists" | "DoesNotExist" if has_values => {
-                errors
-                    .forbidden(&values, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'");
-            }
-            "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            _ => expression.get("operator").invalid("not a valid selector operator", errors),
+        check_operator(expression, errors);
+        expression.get("key").or_empty().check(names::qualified_name, errors);
+        expression.get("values").items().for_each(|value| value.check(names::label_value, errors));
+    }
+}
+
+/// Checks the operator of an entry of `matchExpressions`, and that the entry has values if the operator needs them.
+pub fn check_operator(expression: Field<'_, '_>, errors: &mut ErrorList) {
+    let values = expression.get("values");
+    match (expression.text_of("operator"), items(values.value).len()) {
+        ("In" | "NotIn", 1..) | ("Exists" | "DoesNotExist", 0) => {}
+        ("In" | "NotIn", _) => {
+            errors.required(&values, "must be specified when `operator` is 'In' or 'NotIn'")
         }
-        let key = expression.text_of("key");
-        errors.reasons(&expression.field("key"), key, names::qualified_name(key));
-        for value in values.items() {
-            errors.reasons(&value, value.text(), names::label_value(value.text()));
+        ("Exists" | "DoesNotExist", _) => {
+            errors.forbidden(&values, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
         }
+        _ => expression.get("operator").invalid("not a valid selector operator", errors),
     }
 }

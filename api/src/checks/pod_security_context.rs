@@ -27,9 +27,7 @@ pub fn check_pod(spec: Field<'_, '_>, errors: &mut ErrorList) {
     for sysctl in context.get("sysctls").items() {
         let name = sysctl.get("name");
         name.check_required(names::sysctl_name, errors);
-        if !seen.insert(name.text()) {
-            errors.duplicate(&name, name.text());
-        }
+        name.unique(&mut seen, errors);
         let host_namespace = match name.text().split(['.', '/']).collect::<Vec<_>>()[..] {
             ["net", _, ..] => "hostNetwork",
             ["fs", "mqueue", _, ..] => "hostIPC",

@@ -74,9 +74,7 @@ fn check_spec(spec: Field<'_, '_>, metadata: &Value, errors: &mut ErrorList) {
     let mut gates = BTreeSet::new();
     for gate in spec.get("schedulingGates").items() {
         gate.get("name").at(&gate).check(names::qualified_name, errors);
-        if !gates.insert(gate.text_of("name")) {
-            errors.duplicate(&gate, gate.text_of("name"));
-        }
+        gate.get("name").at(&gate).unique(&mut gates, errors);
     }
     check_host_namespaces(spec, errors);
     check_host_names(spec, errors);

@@ -15,11 +15,14 @@ pub fn check(container: Field<'_, '_>, spec: &Value, errors: &mut ErrorList) {
     for kind in ["livenessProbe", "readinessProbe", "startupProbe"] {
         let Some(probe) = container.find(kind) else { continue };
         check_handler(probe, spec, errors);
-        for name in
-            ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"]
-        {
-            errors.not_negative(&probe.field(name), &probe.value[name]);
-        }
+        let numbers = [
+            "initialDelaySeconds",
+            "timeoutSeconds",
+            "periodSeconds",
+            "successThreshold",
+            "failureThreshold",
+        ];
+        probe.fields_not_negative(&numbers, errors);
         let grace_period = probe.get("terminationGracePeriodSeconds");
         grace_period.in_range(1..=i64::MAX, "must be greater than 0", errors);
         if kind != "readinessProbe" {

@@ -1,10 +1,10 @@
-//! Checks scheduling constraints of pods (affinity, tolerations, topology spread), and taints and capacity of nodes.
+//! Checks scheduling constraints of pods (affinity, tolerations, topology spread), and taints of nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{ErrorList, Field, FieldPath, labels};
+use super::{ErrorList, Field, labels};
 use crate::json::fields::{entries, items, text};
 use crate::names;
 
@@ -63,9 +63,7 @@ fn check_node_affinity(affinity: Field<'_, '_>, errors: &mut ErrorList) {
 /// Checks the required node affinity of a pod or volume.
 pub fn check_node_selector(selector: Field<'_, '_>, errors: &mut ErrorList) {
     let terms = selector.get("nodeSelectorTerms");
-    if items(terms.value).is_empty() {
-        errors.required(&terms, "must have at least one node selector term");
-    }
+    terms.require_with("must have at least one node selector term", errors);
     terms.items().for_each(|term| check_node_term(term, names::label_value, errors));
 }
 
@@ -73,16 +71,11 @@ fn check_node_term(term: Field<'_, '_>, check_value: fn(&str) -> Vec<String>, er
     for requirement in term.get("matchExpressions").items() {
         let values = requirement.get("values");
         match (requirement.text_of("operator"), items(values.value).len()) {
-            ("In" | "NotIn", 1..) | ("Exists" | "DoesNotExist", 0) | ("Gt" | "Lt", 1) => {}
-            ("In" | "NotIn", _) => {
-                errors.required(&values, "must be specified when `operator` is 'In' or 'NotIn'")
-            }
-            ("Exists" | "DoesNotExist", _) => errors
-                .forbidden(&values, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'"),
+            ("Gt" | "Lt", 1) => {}
             ("Gt" | "Lt", _) => {
                 errors.required(&values, "must be specified single value when `operator` is 'Lt' or 'Gt'")
             }
-            _ => requirement.get("operator").invalid(INVALID_OPERATOR, errors),
+            _ => labels::check_operator(requirement, errors),
         }
         requirement.get("key").check(names::qualified_name, errors);
         values.items().for_each(|value| value.check(check_value, errors));
@@ -140,9 +133,7 @@ fn check_pod_selection(term: Field<'_, '_>, errors: &mut ErrorList) {
             key.invalid("exists in both matchLabelKeys and mismatchLabelKeys", errors);
         }
     }
-    if term.text_of("topologyKey").is_empty() {
-        errors.required(&term.field("topologyKey"), "can not be empty");
-    }
+    term.get("topologyKey").require_with("can not be empty", errors);
 }
 
 /// Checks a list of tolerations.
@@ -190,29 +181,14 @@ fn check_spread(constraint: Field<'_, '_>, errors: &mut ErrorList) {
 }
 
 /// Checks the taints of a node.
-pub fn check_taints(taints: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+pub fn check_taints(taints: Field<'_, '_>, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
-    for (index, taint) in items(taints).iter().enumerate() {
-        let field_path = path.index(index);
-        let key = text(&taint["key"]);
-        let effect = text(&taint["effect"]);
-        errors.reasons(&field_path.field("key"), key, names::qualified_name(key));
-        let value = text(&taint["value"]);
-        errors.reasons(&field_path.field("value"), value, names::label_value(value));
-        errors.one_of(&field_path.field("effect"), &taint["effect"], &EFFECTS);
-        if !seen.insert((key, effect)) {
-            errors.duplicate(&field_path, taint.clone());
-        }
-    }
-}
-
-/// Checks that the quantities in a node's `capacity` or `allocatable` are not negative.
-pub fn check_quantities(amounts: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (resource, amount) in entries(amounts) {
-        let negative =
-            text(amount).parse::<crate::quantity::Quantity>().is_ok_and(|amount| amount.is_negative());
-        if negative {
-            errors.invalid(&path.entry(resource), amount.clone(), "must be greater than or equal to 0");
+    for taint in taints.items() {
+        taint.get("key").or_empty().check(names::qualified_name, errors);
+        taint.get("value").or_empty().check(names::label_value, errors);
+        errors.one_of(&taint.field("effect"), &taint.value["effect"], &EFFECTS);
+        if !seen.insert((taint.text_of("key"), taint.text_of("effect"))) {
+            errors.duplicate(&taint, taint.value.clone());
         }
     }
 }

@@ -2,9 +2,8 @@
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath, cel_cost};
-use crate::field_error::FieldError;
-use crate::json::fields::{entries, is_set, items, text};
+use super::{ErrorList, Field, FieldPath, cel_cost};
+use crate::json::fields::{is_set, items};
 use crate::schema::structural::{StructuralSchema, regex_error};
 use crate::validation_rules::Validator;
 
@@ -28,66 +27,49 @@ const STRUCTURAL_FIELDS: &[&str] = &[
     "x-kubernetes-validations",
 ];
 
-/// Position of a node. The error message for a missing type depends on it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum SchemaLevel {
-    Root,
-    Field,
-    Item,
-}
-
 /// Checks a complete schema.
 pub fn check(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if text(&schema["type"]) != "object" {
-        let field_path = path.field("type");
-        match text(&schema["type"]) {
-            "" => errors.required(&field_path, "must not be empty at the root"),
-            found => errors.invalid(&field_path, found, "must be object at the root"),
-        }
-        return;
+    let schema = Field::new(schema, path);
+    match schema.text_of("type") {
+        "object" => {}
+        "" => return errors.required(&path.field("type"), "must not be empty at the root"),
+        _ => return schema.get("type").invalid("must be object at the root", errors),
     }
     let error_count = errors.0.len();
-    check_node(schema, path, SchemaLevel::Root, errors);
+    check_node(schema, "object fields", errors);
     // CEL rules can only be compiled for a valid structural schema.
     if errors.0.len() == error_count {
-        cel_cost::check(schema, path, errors);
+        cel_cost::check(schema, errors);
     }
 }
 
-fn check_node(schema: &Value, path: &FieldPath<'_>, level: SchemaLevel, errors: &mut ErrorList) {
-    check_type(schema, path, level, errors);
-    check_forbidden(schema, path, errors);
-    check_lists(schema, path, errors);
-    check_pattern(schema, path, errors);
-    check_default(schema, path, errors);
-    errors.optional_one_of(&path.field("x-kubernetes-map-type"), &schema["x-kubernetes-map-type"], MAP_TYPES);
-    if schema["x-kubernetes-embedded-resource"] == true && text(&schema["type"]) != "object" {
+/// `position` says in the error for a missing type what the node describes.
+fn check_node(schema: Field<'_, '_>, position: &str, errors: &mut ErrorList) {
+    check_type(schema, position, errors);
+    check_forbidden(schema, errors);
+    check_lists(schema, errors);
+    check_pattern(schema, errors);
+    check_default(schema, errors);
+    schema.get("x-kubernetes-map-type").empty_or_one_of(MAP_TYPES, errors);
+    if schema.value["x-kubernetes-embedded-resource"] == true && schema.text_of("type") != "object" {
         let detail = "must be object if x-kubernetes-embedded-resource is true";
-        errors.invalid(&path.field("type"), text(&schema["type"]), detail);
+        schema.get("type").or_empty().invalid(detail, errors);
     }
-    let properties = path.field("properties");
-    for (name, property) in entries(&schema["properties"]) {
-        check_node(property, &properties.entry(name), SchemaLevel::Field, errors);
+    for (_, property) in schema.get("properties").entries() {
+        check_node(property, "object fields", errors);
     }
-    if schema["additionalProperties"].is_object() {
-        check_node(
-            &schema["additionalProperties"],
-            &path.field("additionalProperties"),
-            SchemaLevel::Field,
-            errors,
-        );
-    }
-    if schema["items"].is_object() {
-        check_node(&schema["items"], &path.field("items"), SchemaLevel::Item, errors);
-    }
-    for junctor in ["allOf", "anyOf", "oneOf"] {
-        let field_path = path.field(junctor);
-        for (at, subschema) in items(&schema[junctor]).iter().enumerate() {
-            check_constraint(subschema, &field_path.index(at), is_int_or_string(schema), errors);
+    for (name, position) in [("additionalProperties", "object fields"), ("items", "array items")] {
+        if schema.value[name].is_object() {
+            check_node(schema.get(name), position, errors);
         }
     }
-    if schema["not"].is_object() {
-        check_constraint(&schema["not"], &path.field("not"), false, errors);
+    for junctor in ["allOf", "anyOf", "oneOf"] {
+        for subschema in schema.get(junctor).items() {
+            check_constraint(subschema, is_int_or_string(schema.value), errors);
+        }
+    }
+    if schema.value["not"].is_object() {
+        check_constraint(schema.get("not"), false, errors);
     }
 }
 
@@ -95,138 +77,108 @@ fn is_int_or_string(schema: &Value) -> bool {
     schema["x-kubernetes-int-or-string"] == true
 }
 
-fn check_type(schema: &Value, path: &FieldPath<'_>, level: SchemaLevel, errors: &mut ErrorList) {
-    let field_path = path.field("type");
-    match text(&schema["type"]) {
-        "" if is_int_or_string(schema) || schema["x-kubernetes-preserve-unknown-fields"] == true => {}
-        "" if level == SchemaLevel::Item => {
-            errors.required(&field_path, "must not be empty for specified array items")
-        }
-        "" => errors.required(&field_path, "must not be empty for specified object fields"),
-        kind if !TYPES.contains(&kind) => {
-            errors.add(FieldError::not_supported(field_path.to_string(), kind, TYPES));
-        }
-        "array" if schema["items"].is_null() => errors.required(&path.field("items"), "must be specified"),
-        _ => {}
+fn check_type(schema: Field<'_, '_>, position: &str, errors: &mut ErrorList) {
+    let kind = schema.get("type");
+    let preserves_unknown = schema.value["x-kubernetes-preserve-unknown-fields"] == true;
+    match kind.text() {
+        "" if is_int_or_string(schema.value) || preserves_unknown => {}
+        "" => errors.required(&kind, &format!("must not be empty for specified {position}")),
+        "array" if !schema.has("items") => errors.required(&schema.field("items"), "must be specified"),
+        _ => kind.one_of(TYPES, errors),
     }
 }
 
-fn check_forbidden(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if is_set(&schema["$ref"]) {
-        errors.forbidden(&path.field("$ref"), "$ref is not supported");
+fn check_forbidden(schema: Field<'_, '_>, errors: &mut ErrorList) {
+    if is_set(&schema.value["$ref"]) {
+        errors.forbidden(&schema.field("$ref"), "$ref is not supported");
     }
-    if schema["uniqueItems"] == true {
+    if schema.value["uniqueItems"] == true {
         let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-        errors.forbidden(&path.field("uniqueItems"), detail);
+        errors.forbidden(&schema.field("uniqueItems"), detail);
     }
-    for (field, detail) in [
-        ("definitions", "definitions is not supported"),
-        ("dependencies", "dependencies is not supported"),
-        ("patternProperties", "patternProperties is not supported"),
-        ("additionalItems", "additionalItems is not supported"),
-        ("id", "id is not supported"),
-    ] {
-        if !schema[field].is_null() {
-            errors.forbidden(&path.field(field), detail);
+    for name in ["definitions", "dependencies", "patternProperties", "additionalItems", "id"] {
+        if schema.has(name) {
+            errors.forbidden(&schema.field(name), format!("{name} is not supported"));
         }
     }
-    if schema["additionalProperties"] == false {
-        errors.forbidden(&path.field("additionalProperties"), "additionalProperties cannot be set to false");
+    let additional = schema.get("additionalProperties");
+    if schema.value["additionalProperties"] == false {
+        errors.forbidden(&additional, "additionalProperties cannot be set to false");
     }
-    if is_set(&schema["properties"]) && !schema["additionalProperties"].is_null() {
-        let detail = "additionalProperties and properties are mutual exclusive";
-        errors.forbidden(&path.field("additionalProperties"), detail);
+    if is_set(&schema.value["properties"]) && !additional.value.is_null() {
+        errors.forbidden(&additional, "additionalProperties and properties are mutual exclusive");
     }
-    if schema["x-kubernetes-preserve-unknown-fields"] == false {
-        let detail = "must be true or undefined";
-        errors.invalid(&path.field("x-kubernetes-preserve-unknown-fields"), false, detail);
+    if schema.value["x-kubernetes-preserve-unknown-fields"] == false {
+        schema.get("x-kubernetes-preserve-unknown-fields").invalid("must be true or undefined", errors);
     }
 }
 
-fn check_pattern(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let Some(pattern) = schema["pattern"].as_str() else { return };
-    if let Some(error) = regex_error(pattern) {
+fn check_pattern(schema: Field<'_, '_>, errors: &mut ErrorList) {
+    if let Some(error) = schema.value["pattern"].as_str().and_then(regex_error) {
         let detail = format!("must be a valid regular expression, but isn't: {error}");
-        errors.invalid(&path.field("pattern"), pattern, detail);
+        schema.get("pattern").invalid(detail, errors);
     }
 }
 
 /// Checks that a default is valid for its schema and has no unknown fields.
-fn check_default(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let default = &schema["default"];
-    if default.is_null() {
-        return;
-    }
-    let node = StructuralSchema::read(schema);
-    let path = path.field("default");
-    let mut pruned = default.clone();
+fn check_default(schema: Field<'_, '_>, errors: &mut ErrorList) {
+    let Some(default) = schema.find("default") else { return };
+    let node = StructuralSchema::read(schema.value);
+    let mut pruned = default.value.clone();
     let mut unknown = Vec::new();
     node.prune(&mut pruned, &mut unknown);
     if !unknown.is_empty() {
-        let detail = format!("must not have unknown fields, found {}", unknown.join(", "));
-        errors.invalid(&path, default.clone(), detail);
+        default.invalid(format!("must not have unknown fields, found {}", unknown.join(", ")), errors);
     }
-    for error in Validator::new(&node).check(&node, default, None) {
-        errors.invalid(&path, error.value, error.detail);
+    for error in Validator::new(&node).check(&node, default.value, None) {
+        errors.invalid(&default, error.value, error.detail);
     }
 }
 
-fn check_lists(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let kind = text(&schema["x-kubernetes-list-type"]);
-    let field_path = path.field("x-kubernetes-list-type");
-    errors.optional_one_of(&field_path, &schema["x-kubernetes-list-type"], LIST_TYPES);
-    if !kind.is_empty() && text(&schema["type"]) != "array" {
-        let detail = "must be array if x-kubernetes-list-type is specified";
-        errors.invalid(&path.field("type"), text(&schema["type"]), detail);
+fn check_lists(schema: Field<'_, '_>, errors: &mut ErrorList) {
+    let kind = schema.get("x-kubernetes-list-type").or_empty();
+    kind.empty_or_one_of(LIST_TYPES, errors);
+    if !kind.text().is_empty() && schema.text_of("type") != "array" {
+        schema.get("type").or_empty().invalid("must be array if x-kubernetes-list-type is specified", errors);
     }
-    let keys = items(&schema["x-kubernetes-list-map-keys"]);
-    let field_path = path.field("x-kubernetes-list-map-keys");
-    if kind != "map" {
-        if !keys.is_empty() {
-            let detail = "must be map if x-kubernetes-list-map-keys is non-empty";
-            errors.invalid(&path.field("x-kubernetes-list-type"), kind, detail);
+    let keys = schema.get("x-kubernetes-list-map-keys");
+    if kind.text() != "map" {
+        if is_set(keys.value) {
+            kind.invalid("must be map if x-kubernetes-list-map-keys is non-empty", errors);
         }
         return;
     }
-    if keys.is_empty() {
-        errors.required(&field_path, "must not be empty if x-kubernetes-list-type is map");
-    }
-    let item = &schema["items"];
-    if text(&item["type"]) != "object" {
+    keys.require_with("must not be empty if x-kubernetes-list-type is map", errors);
+    let item = schema.get("items");
+    if item.text_of("type") != "object" {
         let detail = "must be object if parent array's x-kubernetes-list-type is map";
-        errors.invalid(&path.field("items").field("type"), text(&item["type"]), detail);
-        return;
+        return item.get("type").or_empty().invalid(detail, errors);
     }
-    let required = items(&item["required"]);
-    for (at, key) in keys.iter().enumerate() {
-        let property = &item["properties"][text(key)];
+    for key in keys.items() {
+        let property = &item.value["properties"][key.text()];
         if property.is_null() {
-            let detail = "entries must all be names of item properties";
-            errors.invalid(&field_path.index(at), key.clone(), detail);
-        } else if property["default"].is_null() && !required.contains(key) {
-            let property = path.field("items");
-            let property = property.field("properties");
+            key.invalid("entries must all be names of item properties", errors);
+        } else if property["default"].is_null() && !items(&item.value["required"]).contains(key.value) {
             let detail = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
-            errors.required(&property.entry(text(key)).field("default"), detail);
+            errors.required(&item.field("properties").entry(key.text()).field("default"), detail);
         }
     }
 }
 
 /// Checks a subschema of `allOf`, `anyOf`, `oneOf` or `not`: it can constrain values, but not define the structure.
-fn check_constraint(schema: &Value, path: &FieldPath<'_>, allow_type: bool, errors: &mut ErrorList) {
-    check_pattern(schema, path, errors);
-    for field in STRUCTURAL_FIELDS.iter().filter(|field| !schema[**field].is_null()) {
+fn check_constraint(schema: Field<'_, '_>, allow_type: bool, errors: &mut ErrorList) {
+    check_pattern(schema, errors);
+    for field in STRUCTURAL_FIELDS.iter().filter(|field| schema.has(field)) {
         // Exception: `anyOf: [{type: integer}, {type: string}]` together with `x-kubernetes-int-or-string`.
         if !(*field == "type" && allow_type) {
-            errors.forbidden(&path.field(field), "must be empty to be structural");
+            errors.forbidden(&schema.field(field), "must be empty to be structural");
         }
     }
-    let properties = path.field("properties");
-    for (name, property) in entries(&schema["properties"]) {
-        check_constraint(property, &properties.entry(name), false, errors);
+    for (_, property) in schema.get("properties").entries() {
+        check_constraint(property, false, errors);
     }
-    if schema["items"].is_object() {
-        check_constraint(&schema["items"], &path.field("items"), false, errors);
+    if schema.value["items"].is_object() {
+        check_constraint(schema.get("items"), false, errors);
     }
 }
 

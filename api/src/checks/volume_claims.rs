@@ -1,10 +1,6 @@
 //! Checks the spec of PersistentVolumeClaims and their templates, and the fields that PersistentVolumes share with it.
 
-use serde_json::Value;
-
-use super::{ErrorList, Field, FieldPath, labels};
-use crate::field_error::FieldError;
-use crate::json::fields::{items, text};
+use super::{ErrorList, Field, labels};
 use crate::names;
 use crate::quantity::Quantity;
 
@@ -14,12 +10,12 @@ const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce"
 
 /// Checks the spec of a claim.
 pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
-    check_modes(spec.value, &spec, "at least 1 access mode is required", errors);
+    check_modes(spec, "at least 1 access mode is required", errors);
     labels::check_selector(&spec.value["selector"], &spec.field("selector"), errors);
     let resources = spec.get("resources");
     let size = Field::new(&resources.value["requests"]["storage"], &resources.entry("storage"));
     size.require(errors);
-    check_positive(size.value, &size, errors);
+    check_positive(size, errors);
     for source in ["dataSource", "dataSourceRef"].iter().filter_map(|name| spec.find(name)) {
         source.get("name").require(errors);
         source.get("kind").require(errors);
@@ -32,9 +28,7 @@ pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
                 "must be 'PersistentVolumeClaim' when referencing the default apiGroup",
             );
         }
-        if !source.text_of("namespace").is_empty() {
-            source.get("namespace").check(names::dns1123_label, errors);
-        }
+        source.get("namespace").empty_or_check(names::dns1123_label, errors);
     }
     if let (Some(source), Some(reference)) = (spec.find("dataSource"), spec.find("dataSourceRef")) {
         if !reference.text_of("namespace").is_empty() {
@@ -47,31 +41,21 @@ pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
 }
 
 /// Checks access modes, volume mode and class names.
-pub fn check_modes(spec: &Value, root: &FieldPath<'_>, missing_detail: &str, errors: &mut ErrorList) {
-    let modes = items(&spec["accessModes"]);
-    let field_path = root.field("accessModes");
-    if modes.is_empty() {
-        errors.required(&field_path, missing_detail);
+pub fn check_modes(spec: Field<'_, '_>, missing_detail: &str, errors: &mut ErrorList) {
+    let modes = spec.get("accessModes");
+    modes.require_with(missing_detail, errors);
+    modes.items().for_each(|mode| mode.at(&modes).one_of(ACCESS_MODES, errors));
+    if modes.items().count() > 1 && modes.items().any(|mode| mode.text() == "ReadWriteOncePod") {
+        errors.forbidden(&modes, "may not use ReadWriteOncePod with other access modes");
     }
-    for mode in modes.iter().filter(|mode| !ACCESS_MODES.contains(&text(mode))) {
-        errors.add(FieldError::not_supported(field_path.to_string(), mode.clone(), ACCESS_MODES));
-    }
-    if modes.len() > 1 && modes.iter().any(|mode| mode == "ReadWriteOncePod") {
-        let detail = "may not use ReadWriteOncePod with other access modes";
-        errors.forbidden(&field_path, detail);
-    }
-    Field::new(spec, root).get("volumeMode").one_of(&["Block", "Filesystem"], errors);
+    spec.get("volumeMode").one_of(&["Block", "Filesystem"], errors);
     for field in ["storageClassName", "volumeAttributesClassName"] {
-        let value = text(&spec[field]);
-        if !value.is_empty() {
-            errors.reasons(&root.field(field), value, names::dns1123_subdomain(value));
-        }
+        spec.get(field).empty_or_check(names::dns1123_subdomain, errors);
     }
 }
 
-pub fn check_positive(value: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let quantity = value.as_str().and_then(|text| text.parse::<Quantity>().ok());
-    if quantity.is_some_and(|quantity| quantity.is_zero() || quantity.is_negative()) {
-        errors.invalid(path, value.clone(), "must be greater than zero");
+pub fn check_positive(size: Field<'_, '_>, errors: &mut ErrorList) {
+    if Quantity::from_json(size.value).is_some_and(|size| size.is_zero() || size.is_negative()) {
+        size.invalid("must be greater than zero", errors);
     }
 }

@@ -53,44 +53,40 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
+    let spec = Field::spec(object);
     let name = text(&object["metadata"]["name"]);
-    let group = text(&spec["group"]);
-    let version = text(&spec["version"]);
-    if name != format!("{version}.{group}") {
+    let group = spec.get("group");
+    let version = spec.get("version").or_empty();
+    if name != format!("{}.{}", version.text(), group.text()) {
         let detail = "must be `spec.version+\".\"+spec.group`";
         errors.invalid(&FieldPath::root("metadata.name"), name, detail);
     }
-    if group.is_empty() && version != "v1" {
-        errors.required(&root.field("group"), "only v1 may have an empty group and it better be legacy kube");
-    } else if !group.is_empty() {
-        errors.reasons(&root.field("group"), group, names::dns1123_subdomain(group));
+    if version.text() != "v1" {
+        group.require_with("only v1 may have an empty group and it better be legacy kube", errors);
     }
-    errors.reasons(&root.field("version"), version, names::dns1035_label(version));
+    group.empty_or_check(names::dns1123_subdomain, errors);
+    version.check(names::dns1035_label, errors);
     for (field, max) in [("groupPriorityMinimum", 20000), ("versionPriority", 1000)] {
-        let value = spec[field].as_i64().unwrap_or(0);
+        let value = spec.value[field].as_i64().unwrap_or(0);
         if !(1..=max).contains(&value) {
-            let detail = format!("must be positive and less than {max}");
-            errors.invalid(&root.field(field), value, detail);
+            errors.invalid(&spec.field(field), value, format!("must be positive and less than {max}"));
         }
     }
-    let bundle = is_set(&spec["caBundle"]);
-    if spec["service"].is_null() {
+    let bundle = is_set(&spec.value["caBundle"]);
+    let insecure = spec.find("insecureSkipTLSVerify").filter(|flag| flag.value.as_bool() == Some(true));
+    let Some(service) = spec.find("service") else {
         if bundle {
-            errors.invalid(&root.field("caBundle"), "<bytes>", "local APIServices may not have a caBundle");
+            errors.invalid(&spec.field("caBundle"), "<bytes>", "local APIServices may not have a caBundle");
         }
-        if spec["insecureSkipTLSVerify"] == true {
-            let detail = "local APIServices may not have insecureSkipTLSVerify";
-            errors.invalid(&root.field("insecureSkipTLSVerify"), true, detail);
+        if let Some(insecure) = insecure {
+            insecure.invalid("local APIServices may not have insecureSkipTLSVerify", errors);
         }
         return;
-    }
-    errors.required_fields(&root.field("service"), &spec["service"], &["namespace", "name"]);
-    errors.port(&root.field("service").field("port"), &spec["service"]["port"]);
-    if bundle && spec["insecureSkipTLSVerify"] == true {
-        let detail = "may not be true if caBundle is present";
-        errors.invalid(&root.field("insecureSkipTLSVerify"), true, detail);
+    };
+    errors.required_fields(&service, service.value, &["namespace", "name"]);
+    errors.port(&service.field("port"), &service.value["port"]);
+    if let Some(insecure) = insecure.filter(|_| bundle) {
+        insecure.invalid("may not be true if caBundle is present", errors);
     }
 }
 

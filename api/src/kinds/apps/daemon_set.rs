@@ -72,18 +72,14 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    for field in ["minReadySeconds", "revisionHistoryLimit"] {
-        errors.not_negative(&root.field(field), &spec[field]);
-    }
-    check_selector(spec, &root, "deployment", errors);
-    check_template(spec, &root, errors);
-    let strategy = root.field("updateStrategy");
-    errors.one_of(&strategy.field("type"), &spec["updateStrategy"]["type"], &["RollingUpdate", "OnDelete"]);
-    if text(&spec["updateStrategy"]["type"]) == "RollingUpdate" {
-        let rolling = &spec["updateStrategy"]["rollingUpdate"];
-        check_rolling(rolling, &strategy.field("rollingUpdate"), true, errors);
+    let spec = Field::spec(object);
+    spec.fields_not_negative(&["minReadySeconds", "revisionHistoryLimit"], errors);
+    check_selector(spec, "deployment", errors);
+    check_template(spec, errors);
+    let strategy = spec.get("updateStrategy");
+    strategy.get("type").require_one_of(&["OnDelete", "RollingUpdate"], errors);
+    if strategy.text_of("type") == "RollingUpdate" {
+        check_rolling(strategy.get("rollingUpdate"), true, errors);
     }
 }
 

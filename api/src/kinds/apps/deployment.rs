@@ -77,37 +77,24 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    for field in ["replicas", "minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
-        errors.not_negative(&root.field(field), &spec[field]);
-    }
-    check_selector(spec, &root, "deployment", errors);
-    check_template(spec, &root, errors);
-    let strategy = root.field("strategy");
-    errors.one_of(&strategy.field("type"), &spec["strategy"]["type"], &["Recreate", "RollingUpdate"]);
-    let rolling = &spec["strategy"]["rollingUpdate"];
-    match text(&spec["strategy"]["type"]) {
-        "Recreate" if !rolling.is_null() => {
-            errors.forbidden(
-                &strategy.field("rollingUpdate"),
-                "may not be specified when strategy `type` is 'Recreate'",
-            );
+    let spec = Field::spec(object);
+    let numbers = ["replicas", "minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"];
+    spec.fields_not_negative(&numbers, errors);
+    check_selector(spec, "deployment", errors);
+    check_template(spec, errors);
+    let strategy = spec.get("strategy");
+    strategy.get("type").require_one_of(&["Recreate", "RollingUpdate"], errors);
+    let rolling = strategy.get("rollingUpdate");
+    match strategy.text_of("type") {
+        "Recreate" if !rolling.value.is_null() => {
+            errors.forbidden(&rolling, "may not be specified when strategy `type` is 'Recreate'");
         }
-        "RollingUpdate" => check_rolling(rolling, &strategy.field("rollingUpdate"), false, errors),
+        "RollingUpdate" => check_rolling(rolling, false, errors),
         _ => {}
     }
-    let deadline = spec["progressDeadlineSeconds"].as_i64();
-    let min_ready = spec["minReadySeconds"].as_i64().unwrap_or(0);
-    if let Some(deadline) = deadline
-        && deadline <= min_ready
-    {
-        errors.invalid(
-            &root.field("progressDeadlineSeconds"),
-            deadline,
-            "must be greater than minReadySeconds",
-        );
-    }
+    let min_ready = spec.value["minReadySeconds"].as_i64().unwrap_or(0);
+    let deadline = spec.get("progressDeadlineSeconds");
+    deadline.in_range(min_ready.saturating_add(1)..=i64::MAX, "must be greater than minReadySeconds", errors);
 }
 
 #[cfg(test)]

@@ -38,13 +38,10 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    for field in ["replicas", "minReadySeconds"] {
-        errors.not_negative(&root.field(field), &spec[field]);
-    }
-    check_selector(spec, &root, "deployment", errors);
-    check_template(spec, &root, errors);
+    let spec = Field::spec(object);
+    spec.fields_not_negative(&["replicas", "minReadySeconds"], errors);
+    check_selector(spec, "deployment", errors);
+    check_template(spec, errors);
 }
 
 #[cfg(test)]

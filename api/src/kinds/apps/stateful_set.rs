@@ -1,6 +1,6 @@
 //! StatefulSet: runs pods with stable names and storage.
 
-use super::workload::{check_rolling, check_selector, check_template};
+use super::workload::{check_rolling, check_selector, check_template, is_zero};
 use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::prelude::*;
 
@@ -64,42 +64,28 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    for field in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
-        errors.not_negative(&root.field(field), &spec[field]);
+    let spec = Field::spec(object);
+    spec.fields_not_negative(&["replicas", "minReadySeconds", "revisionHistoryLimit"], errors);
+    spec.get("podManagementPolicy").require_one_of(&["OrderedReady", "Parallel"], errors);
+    let strategy = spec.get("updateStrategy");
+    strategy.get("type").require_one_of(&["OnDelete", "RollingUpdate"], errors);
+    let rolling = strategy.get("rollingUpdate");
+    if strategy.text_of("type") == "OnDelete" && !rolling.value.is_null() {
+        rolling.invalid("only allowed for updateStrategy 'RollingUpdate'", errors);
     }
-    errors.one_of(
-        &root.field("podManagementPolicy"),
-        &spec["podManagementPolicy"],
-        &["OrderedReady", "Parallel"],
-    );
-    let strategy = &spec["updateStrategy"];
-    let strategy_path = root.field("updateStrategy");
-    errors.one_of(&strategy_path.field("type"), &strategy["type"], &["OnDelete", "RollingUpdate"]);
-    let rolling = strategy_path.field("rollingUpdate");
-    if text(&strategy["type"]) == "OnDelete" && !strategy["rollingUpdate"].is_null() {
-        let value = strategy["rollingUpdate"].clone();
-        errors.invalid(&rolling, value, "only allowed for updateStrategy 'RollingUpdate'");
+    rolling.fields_not_negative(&["partition"], errors);
+    check_rolling(rolling, false, errors);
+    if is_zero(rolling.get("maxUnavailable")) {
+        rolling.get("maxUnavailable").invalid("cannot be 0", errors);
     }
-    errors.not_negative(&rolling.field("partition"), &strategy["rollingUpdate"]["partition"]);
-    check_rolling(&strategy["rollingUpdate"], &rolling, false, errors);
-    let max_unavailable = &strategy["rollingUpdate"]["maxUnavailable"];
-    if *max_unavailable == 0 || *max_unavailable == "0%" {
-        errors.invalid(&rolling.field("maxUnavailable"), max_unavailable.clone(), "cannot be 0");
-    }
-    let retention = root.field("persistentVolumeClaimRetentionPolicy");
+    let retention = spec.get("persistentVolumeClaimRetentionPolicy");
     for field in ["whenDeleted", "whenScaled"] {
-        let value = &spec["persistentVolumeClaimRetentionPolicy"][field];
-        errors.one_of(&retention.field(field), value, &["Retain", "Delete"]);
+        retention.get(field).require_one_of(&["Delete", "Retain"], errors);
     }
-    errors.not_negative(&root.field("ordinals").field("start"), &spec["ordinals"]["start"]);
-    let service = text(&spec["serviceName"]);
-    if !service.is_empty() {
-        errors.reasons(&root.field("serviceName"), service, names::dns1123_label(service));
-    }
-    check_selector(spec, &root, "statefulset", errors);
-    check_template(&with_claims(spec), &root, errors);
+    spec.get("ordinals").fields_not_negative(&["start"], errors);
+    spec.get("serviceName").empty_or_check(names::dns1123_label, errors);
+    check_selector(spec, "statefulset", errors);
+    check_template(Field::new(&with_claims(spec.value), &spec), errors);
 }
 
 /// Returns a StatefulSet's spec with a volume for each claim template. It replaces a volume with the same name.

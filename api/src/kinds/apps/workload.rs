@@ -2,66 +2,47 @@
 
 use crate::kinds::prelude::*;
 
-pub fn check_selector(spec: &Value, path: &FieldPath<'_>, kind: &str, errors: &mut ErrorList) {
-    let field_path = path.field("selector");
-    let selector = &spec["selector"];
-    if selector.is_null() {
-        errors.required(&field_path, "");
-        return;
-    }
-    labels::check_selector(selector, &field_path, errors);
-    if !is_set(&selector["matchLabels"]) && !is_set(&selector["matchExpressions"]) {
-        errors.invalid(&field_path, selector.clone(), format!("empty selector is invalid for {kind}"));
+pub fn check_selector(spec: Field<'_, '_>, kind: &str, errors: &mut ErrorList) {
+    let Some(selector) = spec.find("selector") else { return errors.required(&spec.field("selector"), "") };
+    labels::check_selector(selector.value, &selector, errors);
+    if !is_set(&selector.value["matchLabels"]) && !is_set(&selector.value["matchExpressions"]) {
+        selector.invalid(format!("empty selector is invalid for {kind}"), errors);
     }
 }
 
-pub fn check_template(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let field_path = path.field("template");
-    let template = &spec["template"];
+pub fn check_template(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    let template = spec.get("template");
     let no_labels = serde_json::Map::new();
-    let template_labels = template["metadata"]["labels"].as_object().unwrap_or(&no_labels);
-    if let Ok(selector) = LabelSelector::from_object(&spec["selector"])
+    let template_labels = template.value["metadata"]["labels"].as_object().unwrap_or(&no_labels);
+    if let Ok(selector) = LabelSelector::from_object(&spec.value["selector"])
         && !selector.is_everything()
         && !selector.matches(template_labels)
     {
-        let metadata = field_path.field("metadata");
-        let value = template["metadata"]["labels"].clone();
-        errors.invalid(&metadata.field("labels"), value, "`selector` does not match template `labels`");
+        template.get("metadata").get("labels").invalid("`selector` does not match template `labels`", errors);
     }
-    pod_spec::check_template(template, &field_path, errors);
-    Field::new(template, &field_path).get("spec").get("restartPolicy").one_of(&["Always"], errors);
-    if template["spec"]["activeDeadlineSeconds"].is_i64() {
-        errors.forbidden(
-            &field_path.field("spec").field("activeDeadlineSeconds"),
-            "activeDeadlineSeconds in ReplicaSet is not Supported",
-        );
+    pod_spec::check_template(template.value, &template, errors);
+    let pod = template.get("spec");
+    pod.get("restartPolicy").one_of(&["Always"], errors);
+    if let Some(deadline) = pod.find("activeDeadlineSeconds") {
+        errors.forbidden(&deadline, "activeDeadlineSeconds in ReplicaSet is not Supported");
     }
 }
 
-pub fn check_rolling(rolling: &Value, path: &FieldPath<'_>, is_daemon_set: bool, errors: &mut ErrorList) {
-    for field in ["maxUnavailable", "maxSurge"] {
-        let field_path = path.field(field);
-        match &rolling[field] {
-            Value::String(percent) if field == "maxUnavailable" => errors.percent(&field_path, percent, 100),
-            Value::String(percent) => errors.percent(&field_path, percent, u32::MAX),
-            number => errors.not_negative(&field_path, number),
-        }
+pub fn check_rolling(rolling: Field<'_, '_>, is_daemon_set: bool, errors: &mut ErrorList) {
+    let unavailable = rolling.get("maxUnavailable");
+    let surge = rolling.get("maxSurge");
+    errors.count_or_percent(&unavailable, unavailable.value, 100);
+    errors.count_or_percent(&surge, surge.value, u32::MAX);
+    if is_zero(unavailable) && is_zero(surge) {
+        let verb = if is_daemon_set { "cannot" } else { "may not" };
+        unavailable.invalid(format!("{verb} be 0 when `maxSurge` is 0"), errors);
     }
-    let is_zero = |value: &Value| matches!(value.as_str(), Some("0%")) || value.as_i64() == Some(0);
-    if is_zero(&rolling["maxUnavailable"]) && is_zero(&rolling["maxSurge"]) {
-        let detail = if is_daemon_set {
-            "cannot be 0 when `maxSurge` is 0"
-        } else {
-            "may not be 0 when `maxSurge` is 0"
-        };
-        errors.invalid(&path.field("maxUnavailable"), rolling["maxUnavailable"].clone(), detail);
+    if is_daemon_set && !is_zero(unavailable) && !surge.value.is_null() && !is_zero(surge) {
+        surge.invalid("may not be set when maxUnavailable is non-zero", errors);
     }
-    if is_daemon_set
-        && !is_zero(&rolling["maxUnavailable"])
-        && !rolling["maxSurge"].is_null()
-        && !is_zero(&rolling["maxSurge"])
-    {
-        let detail = "may not be set when maxUnavailable is non-zero";
-        errors.invalid(&path.field("maxSurge"), rolling["maxSurge"].clone(), detail);
-    }
+}
+
+/// Whether a number or percentage is 0.
+pub fn is_zero(amount: Field<'_, '_>) -> bool {
+    *amount.value == 0 || amount.text() == "0%"
 }

@@ -88,9 +88,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     if let Some(error) = spec.value["timeZone"].as_str().and_then(time_zone_error) {
         spec.get("timeZone").invalid(error, errors);
     }
-    for field in ["startingDeadlineSeconds", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
-        errors.not_negative(&spec.field(field), &spec.value[field]);
-    }
+    let numbers = ["startingDeadlineSeconds", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"];
+    spec.fields_not_negative(&numbers, errors);
     spec.get("concurrencyPolicy").require_one_of(&["Allow", "Forbid", "Replace"], errors);
     let job_template = spec.get("jobTemplate");
     let job_spec = job_template.get("spec");

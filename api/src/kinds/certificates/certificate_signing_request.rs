@@ -1,5 +1,7 @@
 //! CertificateSigningRequest: request for an X.509 certificate.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 
 use crate::checks::signer::check_signer;
@@ -97,36 +99,24 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    let field_path = root.field("request");
+    let spec = Field::spec(object);
+    let request = spec.get("request");
     // Error ignored: an empty request is refused.
-    let decoded = base64::prelude::BASE64_STANDARD.decode(text(&spec["request"])).unwrap_or_default();
+    let decoded = base64::prelude::BASE64_STANDARD.decode(request.text()).unwrap_or_default();
     if decoded.is_empty() {
-        errors.required(&field_path, "");
+        errors.required(&request, "");
     } else if !String::from_utf8_lossy(&decoded).contains("-----BEGIN CERTIFICATE REQUEST-----") {
-        errors.invalid(&field_path, spec["request"].clone(), "PEM block type must be CERTIFICATE REQUEST");
+        request.invalid("PEM block type must be CERTIFICATE REQUEST", errors);
     }
-    let usages = items(&spec["usages"]);
-    let field_path = root.field("usages");
-    if usages.is_empty() {
-        errors.required(&field_path, "usages must be provided");
+    spec.get("usages").require_with("usages must be provided", errors);
+    let mut seen = BTreeSet::new();
+    for usage in spec.get("usages").items() {
+        usage.one_of(USAGES, errors);
+        usage.unique(&mut seen, errors);
     }
-    for (at, usage) in usages.iter().enumerate() {
-        if !USAGES.contains(&text(usage)) {
-            errors.add(FieldError::not_supported(field_path.index(at).to_string(), usage.clone(), USAGES));
-        }
-        if usages[..at].contains(usage) {
-            errors.duplicate(&field_path.index(at), usage.clone());
-        }
-    }
-    check_signer(text(&spec["signerName"]), &root.field("signerName"), errors);
-    if let Some(seconds) = spec["expirationSeconds"].as_i64()
-        && seconds < MIN_EXPIRATION_SECONDS
-    {
-        let detail = "may not specify a duration less than 600 seconds (10 minutes)";
-        errors.invalid(&root.field("expirationSeconds"), seconds, detail);
-    }
+    check_signer(spec.text_of("signerName"), &spec.field("signerName"), errors);
+    let detail = "may not specify a duration less than 600 seconds (10 minutes)";
+    spec.get("expirationSeconds").in_range(MIN_EXPIRATION_SECONDS..=i64::MAX, detail, errors);
     check_conditions(object, errors);
 }
 

@@ -45,34 +45,24 @@ fn columns(object: &Value, _: Timestamp) -> Vec<Column> {
 }
 
 fn validate_create(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    let signer = text(&spec["signerName"]);
-    check_signer(signer, &root.field("signerName"), errors);
-    check_user_annotations(
-        &spec["unverifiedUserAnnotations"],
-        &root.field("unverifiedUserAnnotations"),
-        errors,
-    );
+    let spec = Field::spec(object);
+    let signer = spec.get("signerName");
+    let annotations = spec.get("unverifiedUserAnnotations");
+    check_signer(signer.text(), &signer, errors);
+    check_user_annotations(annotations.value, &annotations, errors);
     for (name, uid) in
         [("podName", "podUID"), ("serviceAccountName", "serviceAccountUID"), ("nodeName", "nodeUID")]
     {
-        errors.reasons(&root.field(name), text(&spec[name]), names::dns1123_subdomain(text(&spec[name])));
-        match text(&spec[uid]).len() {
-            0 => errors.invalid(&root.field(uid), "", "must not be empty"),
-            1..=MAX_UID_BYTES => {}
-            _ => errors.add(FieldError::too_long(root.field(uid).to_string(), MAX_UID_BYTES)),
+        spec.get(name).or_empty().check(names::dns1123_subdomain, errors);
+        if spec.text_of(uid).is_empty() {
+            errors.invalid(&spec.field(uid), "", "must not be empty");
         }
+        spec.get(uid).max_bytes(MAX_UID_BYTES, errors);
     }
-    let max = max_expiration_seconds(signer);
-    if let Some(seconds) = spec["maxExpirationSeconds"].as_i64().filter(|it| !(HOUR..=max).contains(it)) {
-        errors.invalid(
-            &root.field("maxExpirationSeconds"),
-            seconds,
-            format!("must be in the range [{HOUR}, {max}]"),
-        );
-    }
-    if let Err(error) = requested_key(spec) {
+    let max = max_expiration_seconds(signer.text());
+    let detail = format!("must be in the range [{HOUR}, {max}]");
+    spec.get("maxExpirationSeconds").in_range(HOUR..=max, &detail, errors);
+    if let Err(error) = requested_key(spec.value) {
         errors.add(error);
     }
 }

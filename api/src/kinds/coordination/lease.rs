@@ -23,11 +23,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let spec = FieldPath::root("spec");
-    if let Some(seconds) = object["spec"]["leaseDurationSeconds"].as_i64()
-        && seconds <= 0
-    {
-        errors.invalid(&spec.field("leaseDurationSeconds"), seconds, "must be greater than 0");
-    }
-    errors.not_negative(&spec.field("leaseTransitions"), &object["spec"]["leaseTransitions"]);
+    let spec = Field::spec(object);
+    spec.get("leaseDurationSeconds").in_range(1..=i64::MAX, "must be greater than 0", errors);
+    spec.fields_not_negative(&["leaseTransitions"], errors);
 }

@@ -44,13 +44,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             errors.required(&subset, "must specify `addresses` or `notReadyAddresses`");
         }
         for field in ["addresses", "notReadyAddresses"] {
-            for address in subset.get(field).items() {
-                let ip = address.get("ip");
-                pod_spec::check_ip(ip.value, &ip, errors);
-                endpoints::check_special_ip(ip.value, &ip, errors);
-            }
+            subset.get(field).items().for_each(|address| endpoints::check_address(address.get("ip"), errors));
         }
-        endpoints::check_ports(subset.value, &subset.field("ports"), errors);
+        endpoints::check_ports(subset.get("ports"), errors);
     }
 }
 

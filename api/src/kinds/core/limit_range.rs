@@ -30,30 +30,20 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec.limits");
     let mut seen = BTreeSet::new();
-    for (at, limit) in items(&object["spec"]["limits"]).iter().enumerate() {
-        let field_path = root.index(at);
-        let kind = text(&limit["type"]);
-        if !seen.insert(kind) {
-            errors.duplicate(&field_path.field("type"), kind);
-        }
-        match kind {
-            "Container" | "PersistentVolumeClaim" | "Pod" => {}
-            other => errors.reasons(&field_path.field("type"), other, names::qualified_name(other)),
-        }
+    for limit in Field::spec(object).get("limits").items() {
+        let kind = limit.get("type").or_empty();
+        kind.unique(&mut seen, errors);
+        kind.check(names::qualified_name, errors);
         for field in ["default", "defaultRequest"] {
-            if kind == "Pod" && limit[field].as_object().is_some_and(|map| !map.is_empty()) {
-                let detail = "may not be specified when `type` is 'Pod'";
-                errors.forbidden(&field_path.field(field), detail);
+            if kind.text() == "Pod" && is_set(&limit.value[field]) {
+                errors.forbidden(&limit.field(field), "may not be specified when `type` is 'Pod'");
             }
         }
-        if kind == "PersistentVolumeClaim"
-            && limit["min"]["storage"].is_null()
-            && limit["max"]["storage"].is_null()
-        {
+        let has_storage = limit.get("min").has("storage") || limit.get("max").has("storage");
+        if kind.text() == "PersistentVolumeClaim" && !has_storage {
             let detail = "either minimum or maximum storage value is required, but neither was provided";
-            errors.required(&field_path, detail);
+            errors.required(&limit, detail);
         }
         for (lower, upper) in [
             ("min", "max"),
@@ -63,9 +53,13 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             ("default", "max"),
             ("defaultRequest", "default"),
         ] {
-            check_order(limit, (lower, upper), &field_path, errors);
+            check_order(limit, lower, upper, errors);
         }
-        check_ratio(limit, &field_path, errors);
+        for (_, ratio) in limit.get("maxLimitRequestRatio").entries() {
+            if Quantity::from_json(ratio.value).is_some_and(|ratio| ratio.milli_value() < 1000) {
+                ratio.invalid(format!("ratio {} is less than 1", ratio.text()), errors);
+            }
+        }
     }
 }
 
@@ -77,30 +71,20 @@ fn field_label(field: &str) -> &str {
     }
 }
 
-fn check_order(limit: &Value, (lower, upper): (&str, &str), path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (resource, low) in entries(&limit[lower]) {
-        let high = &limit[upper][resource];
-        if let (Some(small), Some(large)) = (Quantity::from_json(low), Quantity::from_json(high))
+fn check_order(limit: Field<'_, '_>, lower: &str, upper: &str, errors: &mut ErrorList) {
+    for (resource, low) in limit.get(lower).entries() {
+        let high = &limit.value[upper][resource];
+        if let (Some(small), Some(large)) = (Quantity::from_json(low.value), Quantity::from_json(high))
             && small.milli_value() > large.milli_value()
         {
             let detail = format!(
                 "{} value {} is greater than {} value {}",
                 field_label(lower),
-                text(low),
+                low.text(),
                 field_label(upper),
                 text(high)
             );
-            errors.invalid(&path.field(lower).entry(resource), low.clone(), detail);
-        }
-    }
-}
-
-fn check_ratio(limit: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (resource, ratio) in entries(&limit["maxLimitRequestRatio"]) {
-        let field_path = path.field("maxLimitRequestRatio");
-        if Quantity::from_json(ratio).is_some_and(|ratio| ratio.milli_value() < 1000) {
-            let detail = format!("ratio {} is less than 1", text(ratio));
-            errors.invalid(&field_path.entry(resource), ratio.clone(), detail);
+            low.invalid(detail, errors);
         }
     }
 }

@@ -72,23 +72,20 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let spec = FieldPath::root("spec");
-    scheduling::check_taints(&object["spec"]["taints"], &spec.field("taints"), errors);
-    let networks = spec.field("podCIDRs");
-    for (index, network) in items(&object["spec"]["podCIDRs"]).iter().enumerate() {
-        if cidr::parse(text(network)).is_none() {
-            errors.invalid(&networks.index(index), network.clone(), NOT_A_CIDR);
-        }
+    let spec = Field::spec(object);
+    scheduling::check_taints(spec.get("taints"), errors);
+    let networks = spec.get("podCIDRs");
+    for network in networks.items().filter(|network| cidr::parse(network.text()).is_none()) {
+        network.invalid(NOT_A_CIDR, errors);
     }
-    let cidrs = items(&object["spec"]["podCIDRs"]);
-    let ipv6 = cidrs.iter().filter(|network| text(network).contains(':')).count();
-    if ipv6 > 1 || cidrs.len() - ipv6 > 1 {
-        let detail = "may specify no more than one CIDR for each IP family";
-        errors.invalid(&networks, object["spec"]["podCIDRs"].clone(), detail);
+    let ipv6 = networks.items().filter(|network| network.text().contains(':')).count();
+    if ipv6 > 1 || items(networks.value).len() - ipv6 > 1 {
+        networks.invalid("may specify no more than one CIDR for each IP family", errors);
     }
-    let status = FieldPath::root("status");
     for field in ["capacity", "allocatable"] {
-        scheduling::check_quantities(&object["status"][field], &status.field(field), errors);
+        for (_, amount) in Field::root(object).get("status").get(field).entries() {
+            amount.quantity_not_negative(errors);
+        }
     }
 }
 

@@ -123,23 +123,14 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    check_modes(spec, &root, "", errors);
-    let capacity = &spec["capacity"];
-    let field_path = root.field("capacity");
-    if !is_set(capacity) {
-        errors.required(&field_path, "");
-    } else if capacity["storage"].is_null() || capacity.as_object().is_some_and(|map| map.len() > 1) {
-        errors.add(FieldError::not_supported(field_path.to_string(), capacity.clone(), &["storage"]));
+    let spec = Field::spec(object);
+    check_modes(spec, "", errors);
+    let capacity = spec.get("capacity");
+    if capacity.require(errors) && (!capacity.has("storage") || capacity.entries().count() > 1) {
+        errors.add(FieldError::not_supported(capacity.to_string(), capacity.value.clone(), &["storage"]));
     }
-    check_positive(&capacity["storage"], &field_path.entry("storage"), errors);
-    errors.optional_one_of(
-        &root.field("persistentVolumeReclaimPolicy"),
-        &spec["persistentVolumeReclaimPolicy"],
-        &["Delete", "Recycle", "Retain"],
-    );
-    let spec = Field::new(spec, &root);
+    check_positive(capacity.get("storage").at(&capacity.entry("storage")), errors);
+    spec.get("persistentVolumeReclaimPolicy").empty_or_one_of(&["Delete", "Recycle", "Retain"], errors);
     check_source(spec, errors);
     if let Some(affinity) = spec.find("nodeAffinity") {
         match affinity.find("required") {
@@ -147,11 +138,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             None => errors.required(&affinity.field("required"), "must specify required node constraints"),
         }
     } else if spec.has("local") {
-        errors.required(&root.field("nodeAffinity"), "Local volume requires node affinity");
+        errors.required(&spec.field("nodeAffinity"), "Local volume requires node affinity");
     }
     if spec.value["hostPath"]["path"] == "/" && spec.text_of("persistentVolumeReclaimPolicy") == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
-        errors.forbidden(&root.field("persistentVolumeReclaimPolicy"), detail);
+        errors.forbidden(&spec.field("persistentVolumeReclaimPolicy"), detail);
     }
 }
 

@@ -137,12 +137,12 @@ fn validate_status(new: &Value, _: &Value, errors: &mut ErrorList) {
         "NodeResizeInfeasible",
         "NodeResizePending",
     ];
-    let root = FieldPath::root("status");
+    let status = Field::new(&new["status"], &FieldPath::root("status"));
     for field in ["capacity", "allocatedResources"] {
-        scheduling::check_quantities(&new["status"][field], &root.field(field), errors);
+        status.get(field).entries().for_each(|(_, amount)| amount.quantity_not_negative(errors));
     }
     for (_, state) in entries(&new["status"]["allocatedResourceStatuses"]) {
-        errors.one_of(&root.field("allocatedResourceStatuses"), state, RESIZE_STATES);
+        errors.one_of(&status.field("allocatedResourceStatuses"), state, RESIZE_STATES);
     }
 }
 

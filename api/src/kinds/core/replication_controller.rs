@@ -51,31 +51,14 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    for field in ["replicas", "minReadySeconds"] {
-        errors.not_negative(&root.field(field), &spec[field]);
+    let spec = Field::spec(object);
+    spec.fields_not_negative(&["replicas", "minReadySeconds"], errors);
+    spec.get("selector").require(errors);
+    let Some(template) = spec.find("template") else { return errors.required(&spec.field("template"), "") };
+    let labels = &template.value["metadata"]["labels"];
+    if entries(&spec.value["selector"]).any(|(key, value)| labels.get(key) != Some(value)) {
+        template.get("metadata").get("labels").invalid("`selector` does not match template `labels`", errors);
     }
-    if !is_set(&spec["selector"]) {
-        errors.required(&root.field("selector"), "");
-    }
-    if spec["template"].is_null() {
-        errors.required(&root.field("template"), "");
-        return;
-    }
-    let template = &spec["template"]["metadata"]["labels"];
-    if entries(&spec["selector"]).any(|(key, value)| template.get(key) != Some(value)) {
-        let field_path = FieldPath::root("spec.template.metadata.labels");
-        errors.invalid(&field_path, template.clone(), "`selector` does not match template `labels`");
-    }
-    pod_spec::check_template(&spec["template"], &root.field("template"), errors);
-
-    let policy = &spec["template"]["spec"]["restartPolicy"];
-    if policy != "Always" {
-        errors.add(FieldError::not_supported(
-            "spec.template.spec.restartPolicy",
-            policy.clone(),
-            &["Always"],
-        ));
-    }
+    pod_spec::check_template(template.value, &template, errors);
+    template.get("spec").get("restartPolicy").one_of(&["Always"], errors);
 }

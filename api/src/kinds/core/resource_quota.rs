@@ -44,13 +44,10 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let hard = root.field("hard");
-    for (resource, value) in entries(&object["spec"]["hard"]) {
-        errors.reasons(&hard.entry(resource), resource, names::qualified_name(resource));
-        if Quantity::from_json(value).is_some_and(|quantity| quantity.is_negative()) {
-            errors.invalid(&hard.entry(resource), value.clone(), "must be greater than or equal to 0");
-        }
+    let spec = Field::spec(object);
+    for (resource, limit) in spec.get("hard").entries() {
+        errors.reasons(&limit, resource, names::qualified_name(resource));
+        limit.quantity_not_negative(errors);
         let counted = resource.starts_with("count/")
             || matches!(
                 resource,
@@ -64,42 +61,38 @@ fn validate(object: &Value, errors: &mut ErrorList) {
                     | "services.nodeports"
                     | "services.loadbalancers"
             );
-        if counted && Quantity::from_json(value).is_some_and(|quantity| !quantity.is_whole()) {
-            errors.invalid(&hard.entry(resource), value.clone(), "must be an integer");
+        if counted && Quantity::from_json(limit.value).is_some_and(|quantity| !quantity.is_whole()) {
+            limit.invalid("must be an integer", errors);
         }
     }
-    let scopes = root.field("scopes");
-    for scope in items(&object["spec"]["scopes"]).iter().filter(|scope| !SCOPES.contains(&text(scope))) {
-        let detail = "unsupported scope";
-        errors.invalid(&scopes, scope.clone(), detail);
+    let scopes = spec.get("scopes");
+    for scope in scopes.items().filter(|scope| !SCOPES.contains(&scope.text())) {
+        scope.at(&scopes).invalid("unsupported scope", errors);
     }
-    let has = |name: &str| items(&object["spec"]["scopes"]).iter().any(|scope| scope == name);
+    let has = |name: &str| scopes.items().any(|scope| scope.text() == name);
     for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
         if has(one) && has(other) {
-            errors.invalid(&scopes, object["spec"]["scopes"].clone(), "conflicting scopes");
+            scopes.invalid("conflicting scopes", errors);
         }
     }
-    let field_path = root.field("scopeSelector");
-    let field_path = field_path.field("matchExpressions");
-    for (at, expression) in items(&object["spec"]["scopeSelector"]["matchExpressions"]).iter().enumerate() {
-        let field_path = field_path.index(at);
-        let scope = text(&expression["scopeName"]);
-        if !SCOPES.contains(&scope) {
-            errors.invalid(&field_path.field("scopeName"), scope, "unsupported scope");
+    for expression in spec.get("scopeSelector").get("matchExpressions").items() {
+        if !SCOPES.contains(&expression.text_of("scopeName")) {
+            expression.get("scopeName").or_empty().invalid("unsupported scope", errors);
         }
-        let accepted = ["DoesNotExist", "Exists", "In", "NotIn"];
-        let operator = text(&expression["operator"]);
-        if !accepted.contains(&operator) {
-            errors.invalid(&field_path.field("operator"), operator, "not a valid selector operator");
-        }
-        let values = items(&expression["values"]);
-        if matches!(operator, "In" | "NotIn") && values.is_empty() {
-            let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
-            errors.required(&field_path.field("values"), detail);
-        }
-        if matches!(operator, "Exists" | "DoesNotExist") && !values.is_empty() {
-            let detail = "must be no value when `operator` is 'Exists' or 'DoesNotExist' for scope selector";
-            errors.invalid(&field_path.field("values"), expression["values"].clone(), detail);
+        let values = expression.get("values");
+        match (expression.text_of("operator"), is_set(values.value)) {
+            ("In" | "NotIn", true) | ("Exists" | "DoesNotExist", false) => {}
+            ("In" | "NotIn", false) => {
+                let detail =
+                    "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
+                errors.required(&values, detail);
+            }
+            ("Exists" | "DoesNotExist", true) => {
+                let detail =
+                    "must be no value when `operator` is 'Exists' or 'DoesNotExist' for scope selector";
+                values.invalid(detail, errors);
+            }
+            _ => expression.get("operator").or_empty().invalid("not a valid selector operator", errors),
         }
     }
 }

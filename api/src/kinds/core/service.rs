@@ -51,12 +51,7 @@ fn set_defaults(map: &mut JsonObject) {
     }
     each(spec, "ports", |port| {
         set_default(port, "protocol", "TCP");
-        let unset = match port.get("targetPort") {
-            None => true,
-            Some(Value::Number(number)) => number.as_i64() == Some(0),
-            Some(Value::String(text)) => text.is_empty(),
-            Some(_) => false,
-        };
+        let unset = port.get("targetPort").is_none_or(|target| *target == 0 || *target == "");
         if unset && let Some(number) = port.get("port").cloned() {
             port.insert("targetPort".to_owned(), number);
         }
@@ -130,8 +125,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     let external = kind == "ExternalName";
     let headless = spec.text_of("clusterIP") == "None";
     if external {
-        let name = spec.text_of("externalName").trim_end_matches('.');
-        errors.required_name(&spec.field("externalName"), name, names::dns1123_subdomain);
+        let name = Value::from(spec.text_of("externalName").trim_end_matches('.'));
+        Field::new(&name, &spec.field("externalName")).check_required(names::dns1123_subdomain, errors);
         if is_set(&spec.value["clusterIP"]) {
             errors.forbidden(&spec.field("clusterIPs"), "may not be set when `type` is 'ExternalName'");
         }
@@ -143,12 +138,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.invalid(&spec.field("clusterIPs").index(0), "None", detail);
     }
     if !external {
-        ip_families::validate(spec.value, &spec, errors);
+        ip_families::validate(spec, errors);
     }
-    for ip in spec.get("externalIPs").items() {
-        pod_spec::check_ip(ip.value, &ip, errors);
-        endpoints::check_special_ip(ip.value, &ip, errors);
-    }
+    spec.get("externalIPs").items().for_each(|ip| endpoints::check_address(ip, errors));
     check_ports(spec.get("ports"), kind, errors);
     load_balancer::validate(spec.value, &spec, errors);
     let distributions = ["PreferClose", "PreferSameNode", "PreferSameZone"];
@@ -176,9 +168,7 @@ fn check_ports(ports: Field<'_, '_>, kind: &str, errors: &mut ErrorList) {
         let name = port.get("name");
         if is_set(name.value) {
             name.check(names::dns1123_label, errors);
-            if !names.insert(name.text()) {
-                errors.duplicate(&name, name.text());
-            }
+            name.unique(&mut names, errors);
         } else if items(ports.value).len() > 1 {
             errors.required(&name, "");
         }

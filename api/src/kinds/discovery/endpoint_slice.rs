@@ -56,12 +56,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
                 "IPv4" if address.text().parse::<Ipv4Addr>().is_err() => {
                     address.invalid("must be a valid IPv4 address", errors);
                 }
-                _ => {
-                    pod_spec::check_ip(address.value, &address, errors);
-                    endpoints::check_special_ip(address.value, &address, errors);
-                }
+                _ => endpoints::check_address(address, errors),
             }
         }
     }
-    endpoints::check_ports(object, &FieldPath::root("ports"), errors);
+    endpoints::check_ports(slice.get("ports"), errors);
 }

@@ -46,57 +46,36 @@ fn check_first_precedence(new: &Value, old: &Value, errors: &mut ErrorList) {
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     const MAX_PRECEDENCE: i64 = 10_000;
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    let precedence = spec["matchingPrecedence"].as_i64().unwrap_or(0);
+    let spec = Field::spec(object);
+    let precedence = spec.value["matchingPrecedence"].as_i64().unwrap_or(0);
     if !(1..=MAX_PRECEDENCE).contains(&precedence) {
         let detail = format!("must be a value between 1 and {MAX_PRECEDENCE} inclusive");
-        errors.invalid(&root.field("matchingPrecedence"), precedence, detail);
+        errors.invalid(&spec.field("matchingPrecedence"), precedence, detail);
     }
-    if !spec["distinguisherMethod"].is_null() {
-        let field_path = root.field("distinguisherMethod");
-        errors.one_of(
-            &field_path.field("type"),
-            &spec["distinguisherMethod"]["type"],
-            &["ByNamespace", "ByUser"],
-        );
+    if let Some(method) = spec.find("distinguisherMethod") {
+        method.get("type").require_one_of(&["ByNamespace", "ByUser"], errors);
     }
-    let field_path = root.field("priorityLevelConfiguration");
-    match text(&spec["priorityLevelConfiguration"]["name"]) {
-        "" => errors.required(&field_path.field("name"), "must reference a priority level"),
-        level => errors.reasons(&field_path.field("name"), level, names::dns1123_subdomain(level)),
-    }
-    for rule in Field::new(spec, &root).get("rules").items() {
-        if !is_set(&rule.value["subjects"]) {
-            errors.required(&rule.field("subjects"), "subjects must contain at least one value");
-        }
+    let level = spec.get("priorityLevelConfiguration");
+    level.get("name").require_with("must reference a priority level", errors);
+    level.get("name").empty_or_check(names::dns1123_subdomain, errors);
+    for rule in spec.get("rules").items() {
+        rule.get("subjects").require_with("subjects must contain at least one value", errors);
         if !is_set(&rule.value["resourceRules"]) && !is_set(&rule.value["nonResourceRules"]) {
             errors.required(&rule, "at least one of resourceRules and nonResourceRules has to be non-empty");
         }
-        for subject in rule.get("subjects").items() {
-            errors.one_of(
-                &subject.field("kind"),
-                &subject.value["kind"],
-                &["Group", "ServiceAccount", "User"],
-            );
-            validate_subject(subject.value, &subject, errors);
-        }
+        rule.get("subjects").items().for_each(|subject| validate_subject(subject, errors));
     }
 }
 
 /// A subject has the field that its kind names, and no other one.
-fn validate_subject(subject: &Value, field_path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (kind, field) in [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")] {
-        if subject["kind"] == kind && text(&subject[field]["name"]).is_empty() {
-            errors.required(
-                &field_path.field(field),
-                &format!("a name is required when subject kind is '{kind}'"),
-            );
-        } else if subject["kind"] != kind && subject[field].is_object() {
-            errors.forbidden(
-                &field_path.field(field),
-                format!("{field} is forbidden when subject kind is not '{kind}'"),
-            );
+fn validate_subject(subject: Field<'_, '_>, errors: &mut ErrorList) {
+    subject.get("kind").require_one_of(&["Group", "ServiceAccount", "User"], errors);
+    for (kind, name) in [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")] {
+        let field = subject.get(name);
+        if subject.text_of("kind") == kind && field.text_of("name").is_empty() {
+            errors.required(&field, &format!("a name is required when subject kind is '{kind}'"));
+        } else if subject.text_of("kind") != kind && field.value.is_object() {
+            errors.forbidden(&field, format!("{name} is forbidden when subject kind is not '{kind}'"));
         }
     }
 }

@@ -63,40 +63,30 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    errors.one_of(&root.field("type"), &spec["type"], &["Exempt", "Limited"]);
-    match (text(&spec["type"]), spec["limited"].is_object()) {
-        ("Exempt", true) => {
-            let detail = "must be nil if the type is not Limited";
-            errors.forbidden(&root.field("limited"), detail);
-        }
-        ("Limited", false) => {
-            errors.required(&root.field("limited"), "must not be empty when type is Limited");
-        }
-        ("Limited", true) => {
-            let limited = Field::new(&spec["limited"], &root.field("limited"));
-            let shares = limited.get("nominalConcurrencyShares");
-            shares.in_range(0..=i64::MAX, "must be a non-negative integer", errors);
-            limited.get("lendablePercent").in_range(0..=100, "must be between 0 and 100, inclusive", errors);
-            let borrowing = limited.get("borrowingLimitPercent");
-            borrowing.in_range(0..=i64::MAX, "if specified, must be a non-negative integer", errors);
+    let spec = Field::spec(object);
+    spec.get("type").require_one_of(&["Exempt", "Limited"], errors);
+    let limited = spec.get("limited");
+    match (spec.text_of("type"), limited.value.is_object()) {
+        ("Exempt", true) => errors.forbidden(&limited, "must be nil if the type is not Limited"),
+        ("Limited", false) => errors.required(&limited, "must not be empty when type is Limited"),
+        ("Limited", true) => validate_limited(limited, errors),
+        _ => {}
+    }
+}
 
-            let response = &limited.value["limitResponse"];
-            let field_path = limited.field("limitResponse");
-            errors.one_of(&field_path.field("type"), &response["type"], &["Queue", "Reject"]);
-            let queuing = field_path.field("queuing");
-            match (text(&response["type"]), response["queuing"].is_object()) {
-                ("Queue", false) => {
-                    errors.required(&queuing, "must not be empty if limitResponse.type is Queue");
-                }
-                ("Queue", true) => validate_queuing(&response["queuing"], &queuing, errors),
-                ("Reject", true) => {
-                    errors.forbidden(&queuing, "must be nil if limitResponse.type is not Limited");
-                }
-                _ => {}
-            }
-        }
+fn validate_limited(limited: Field<'_, '_>, errors: &mut ErrorList) {
+    limited.get("nominalConcurrencyShares").in_range(0..=i64::MAX, "must be a non-negative integer", errors);
+    limited.get("lendablePercent").in_range(0..=100, "must be between 0 and 100, inclusive", errors);
+    let borrowing = limited.get("borrowingLimitPercent");
+    borrowing.in_range(0..=i64::MAX, "if specified, must be a non-negative integer", errors);
+
+    let response = limited.get("limitResponse");
+    response.get("type").require_one_of(&["Queue", "Reject"], errors);
+    let queuing = response.get("queuing");
+    match (response.text_of("type"), queuing.value.is_object()) {
+        ("Queue", false) => errors.required(&queuing, "must not be empty if limitResponse.type is Queue"),
+        ("Queue", true) => validate_queuing(queuing.value, &queuing, errors),
+        ("Reject", true) => errors.forbidden(&queuing, "must be nil if limitResponse.type is not Limited"),
         _ => {}
     }
 }

@@ -45,34 +45,28 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    let rules = items(&spec["rules"]);
-    if rules.is_empty() && spec["defaultBackend"].is_null() {
-        let detail = "either `defaultBackend` or `rules` must be specified";
-        errors.invalid(&root, spec["rules"].clone(), detail);
+    let spec = Field::spec(object);
+    match spec.find("defaultBackend") {
+        Some(backend) => check_backend(backend, errors),
+        None if is_set(&spec.value["rules"]) => {}
+        None => spec
+            .get("rules")
+            .at(&spec)
+            .invalid("either `defaultBackend` or `rules` must be specified", errors),
     }
-    if !spec["defaultBackend"].is_null() {
-        check_backend(&spec["defaultBackend"], &root.field("defaultBackend"), errors);
-    }
-    let class = text(&spec["ingressClassName"]);
-    if !class.is_empty() {
-        errors.reasons(&root.field("ingressClassName"), class, names::dns1123_subdomain(class));
-    }
-    let spec = Field::new(spec, &root);
+    spec.get("ingressClassName").empty_or_check(names::dns1123_subdomain, errors);
     for rule in spec.get("rules").items() {
-        check_host(rule.text_of("host"), &rule.field("host"), errors);
-        let Some(http) = rule.find("http") else { continue };
-        let paths = http.get("paths");
-        if items(paths.value).is_empty() {
-            errors.required(&paths, "");
+        let host = rule.get("host");
+        if host.text().parse::<IpAddr>().is_ok() {
+            host.invalid("must be a DNS name, not an IP address", errors);
         }
-        paths.items().for_each(|path| check_path(path.value, &path, errors));
+        host.empty_or_check(host_reasons, errors);
+        let Some(http) = rule.find("http") else { continue };
+        http.get("paths").require(errors);
+        http.get("paths").items().for_each(|path| check_path(path, errors));
     }
     for tls in spec.get("tls").items() {
-        for host in tls.get("hosts").items() {
-            errors.reasons(&host, host.text(), host_reasons(host.text()));
-        }
+        tls.get("hosts").items().for_each(|host| host.or_empty().check(host_reasons, errors));
     }
 }
 
@@ -83,68 +77,48 @@ fn host_reasons(host: &str) -> Vec<String> {
     }
 }
 
-fn check_host(host: &str, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if host.is_empty() {
-        return;
-    }
-    if host.parse::<IpAddr>().is_ok() {
-        errors.invalid(path, host, "must be a DNS name, not an IP address");
-    }
-    errors.reasons(path, host, host_reasons(host));
-}
-
-fn check_path(path: &Value, field_path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let types = ["Exact", "ImplementationSpecific", "Prefix"];
-    let path_type = field_path.field("pathType");
-    match text(&path["pathType"]) {
-        "" => errors.required(&path_type, "pathType must be specified"),
+fn check_path(entry: Field<'_, '_>, errors: &mut ErrorList) {
+    let kind = entry.get("pathType");
+    let path = entry.get("path").or_empty();
+    match kind.text() {
+        "" => errors.required(&kind, "pathType must be specified"),
         "Exact" | "Prefix" => {
-            let value_path = field_path.field("path");
-            let value = text(&path["path"]);
-            if !value.starts_with('/') {
-                errors.invalid(&value_path, value, "must be an absolute path");
+            if !path.text().starts_with('/') {
+                path.invalid("must be an absolute path", errors);
             }
             for part in ["//", "/./", "/../", "%2f", "%2F"] {
-                if value.contains(part) {
-                    errors.invalid(&value_path, value, format!("must not contain '{part}'"));
+                if path.text().contains(part) {
+                    path.invalid(format!("must not contain '{part}'"), errors);
                 }
             }
             for end in ["/..", "/."] {
-                if value.ends_with(end) {
-                    errors.invalid(&value_path, value, format!("cannot end with '{end}'"));
+                if path.text().ends_with(end) {
+                    path.invalid(format!("cannot end with '{end}'"), errors);
                 }
             }
         }
-        "ImplementationSpecific" => {
-            let value = text(&path["path"]);
-            if !value.is_empty() && !value.starts_with('/') {
-                errors.invalid(&field_path.field("path"), value, "must be an absolute path");
-            }
+        "ImplementationSpecific" if !path.text().is_empty() && !path.text().starts_with('/') => {
+            path.invalid("must be an absolute path", errors);
         }
-        other => errors.add(FieldError::not_supported(path_type.to_string(), other, &types)),
+        _ => kind.one_of(&["Exact", "ImplementationSpecific", "Prefix"], errors),
     }
-    check_backend(&path["backend"], &field_path.field("backend"), errors);
+    check_backend(entry.get("backend"), errors);
 }
 
-fn check_backend(backend: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    match (backend["resource"].is_object(), backend["service"].is_object()) {
-        (true, true) => errors.invalid(path, "", "cannot set both resource and service backends"),
-        (true, false) => {
-            errors.required_fields(&path.field("resource"), &backend["resource"], &["kind", "name"]);
-        }
-        (false, true) => {
-            let service = &backend["service"];
-            let field_path = path.field("service");
-            errors.required_name(&field_path.field("name"), text(&service["name"]), names::dns1123_label);
-            let port = &service["port"];
-            let field_path = field_path.field("port");
-            match (text(&port["name"]), port["number"].as_i64().unwrap_or(0)) {
-                ("", 0) => errors.required(&field_path, "port name or number is required"),
-                ("", _) => errors.port(&field_path.field("number"), &port["number"]),
-                (value, 0) => errors.reasons(&field_path.field("name"), value, names::port_name(value)),
-                _ => errors.invalid(&field_path, "", "cannot set both port name & port number"),
+fn check_backend(backend: Field<'_, '_>, errors: &mut ErrorList) {
+    match (backend.find("resource"), backend.find("service")) {
+        (Some(_), Some(_)) => errors.invalid(&backend, "", "cannot set both resource and service backends"),
+        (Some(resource), None) => errors.required_fields(&resource, resource.value, &["kind", "name"]),
+        (None, Some(service)) => {
+            service.get("name").check_required(names::dns1123_label, errors);
+            let port = service.get("port");
+            match (port.text_of("name"), port.value["number"].as_i64().unwrap_or(0)) {
+                ("", 0) => errors.required(&port, "port name or number is required"),
+                ("", _) => errors.port(&port.field("number"), &port.value["number"]),
+                (_, 0) => port.get("name").check(names::port_name, errors),
+                _ => errors.invalid(&port, "", "cannot set both port name & port number"),
             }
         }
-        (false, false) => errors.required(path, "must specify a service or resource backend"),
+        (None, None) => errors.required(&backend, "must specify a service or resource backend"),
     }
 }

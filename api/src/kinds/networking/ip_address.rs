@@ -45,12 +45,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         }
         Ok(_) => {}
     }
-    let root = FieldPath::root("spec");
-    let parent = &object["spec"]["parentRef"];
-    let field_path = root.field("parentRef");
-    if parent.is_null() {
-        errors.required(&field_path, "");
-        return;
-    }
-    errors.required_fields(&field_path, parent, &["resource", "name"]);
+    let spec = Field::spec(object);
+    let Some(parent) = spec.find("parentRef") else { return errors.required(&spec.field("parentRef"), "") };
+    errors.required_fields(&parent, parent.value, &["resource", "name"]);
 }

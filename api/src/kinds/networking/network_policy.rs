@@ -37,79 +37,57 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    labels::check_selector(&spec["podSelector"], &root.field("podSelector"), errors);
+    let spec = Field::spec(object);
+    labels::check_selector(&spec.value["podSelector"], &spec.field("podSelector"), errors);
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
-        for rule in Field::new(spec, &root).get(direction).items() {
-            rule.get("ports").items().for_each(|port| check_policy_port(port.value, &port, errors));
-            rule.get(peers).items().for_each(|peer| check_peer(peer.value, &peer, errors));
+        for rule in spec.get(direction).items() {
+            rule.get("ports").items().for_each(|port| check_policy_port(port, errors));
+            rule.get(peers).items().for_each(|peer| check_peer(peer, errors));
         }
     }
-    let types = items(&spec["policyTypes"]);
-    let field_path = root.field("policyTypes");
-    if types.len() > 2 {
-        let detail = "may not specify more than two policyTypes";
-        errors.invalid(&field_path, spec["policyTypes"].clone(), detail);
-        return;
+    let types = spec.get("policyTypes");
+    if items(types.value).len() > 2 {
+        return types.invalid("may not specify more than two policyTypes", errors);
     }
-    for (at, kind) in types.iter().enumerate() {
-        errors.one_of(&field_path.index(at), kind, &["Egress", "Ingress"]);
+    types.items().for_each(|kind| kind.require_one_of(&["Egress", "Ingress"], errors));
+}
+
+fn check_policy_port(range: Field<'_, '_>, errors: &mut ErrorList) {
+    range.get("protocol").require_one_of(&["SCTP", "TCP", "UDP"], errors);
+    let first = range.get("port");
+    errors.port_or_name(&first, first.value);
+    let Some(end) = range.find("endPort") else { return };
+    match first.value {
+        Value::Null => errors.required(&first, "must be specified when `endPort` is specified"),
+        Value::String(_) => end.invalid("may not be specified when `port` is non-numeric", errors),
+        number if end.value.as_i64() < number.as_i64() => {
+            end.invalid("must be greater than or equal to `port`", errors);
+        }
+        _ => errors.port(&end, end.value),
     }
 }
 
-fn check_policy_port(port: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    errors.one_of(&path.field("protocol"), &port["protocol"], &["SCTP", "TCP", "UDP"]);
-    if !port["port"].is_null() {
-        errors.port_or_name(&path.field("port"), &port["port"]);
-    }
-    let Some(end) = port["endPort"].as_i64() else { return };
-    let field_path = path.field("endPort");
-    match &port["port"] {
-        Value::Null => errors.required(&path.field("port"), "must be specified when `endPort` is specified"),
-        Value::Number(first) if first.as_i64().is_some_and(|first| end < first) => {
-            errors.invalid(&field_path, end, "must be greater than or equal to `port`");
-        }
-        Value::String(_) => {
-            errors.invalid(&field_path, end, "may not be specified when `port` is non-numeric");
-        }
-        _ => errors.port(&field_path, &port["endPort"]),
-    }
-}
-
-fn check_peer(peer: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+fn check_peer(peer: Field<'_, '_>, errors: &mut ErrorList) {
     let selectors = ["podSelector", "namespaceSelector"];
     for field in selectors {
-        labels::check_selector(&peer[field], &path.field(field), errors);
+        labels::check_selector(&peer.value[field], &peer.field(field), errors);
     }
-    let has_selector = selectors.iter().any(|field| !peer[*field].is_null());
-    let block = &peer["ipBlock"];
-    if block.is_null() {
-        if !has_selector {
-            errors.required(path, "must specify a peer");
-        }
+    match (peer.has("ipBlock"), selectors.iter().any(|field| peer.has(field))) {
+        (false, false) => errors.required(&peer, "must specify a peer"),
+        (true, true) => errors.forbidden(&peer, "may not specify both ipBlock and another peer"),
+        _ => {}
+    }
+    let Some(block) = peer.find("ipBlock") else { return };
+    let range = block.get("cidr");
+    if !range.require(errors) {
         return;
     }
-    if has_selector {
-        errors.forbidden(path, "may not specify both ipBlock and another peer");
-    }
-    let field_path = path.field("ipBlock");
-    let cidr = text(&block["cidr"]);
-    if cidr.is_empty() {
-        errors.required(&field_path.field("cidr"), "");
-        return;
-    }
-    let Some(network) = cidr::parse(cidr) else {
-        errors.invalid(&field_path.field("cidr"), cidr, NOT_A_CIDR);
-        return;
-    };
-    let field_path = field_path.field("except");
-    for (at, except) in items(&block["except"]).iter().enumerate() {
-        let except = text(except);
-        match cidr::parse(except) {
-            None => errors.invalid(&field_path.index(at), except, NOT_A_CIDR),
+    let Some(network) = cidr::parse(range.text()) else { return range.invalid(NOT_A_CIDR, errors) };
+    for except in block.get("except").items().map(Field::or_empty) {
+        match cidr::parse(except.text()) {
+            None => except.invalid(NOT_A_CIDR, errors),
             Some(inner) if inner.prefix_len() <= network.prefix_len() || !network.contains(&inner) => {
-                errors.invalid(&field_path.index(at), except, "must be a strict subset of `cidr`");
+                except.invalid("must be a strict subset of `cidr`", errors);
             }
             Some(_) => {}
         }

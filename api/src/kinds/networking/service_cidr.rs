@@ -32,20 +32,16 @@ fn validate_create(object: &Value, errors: &mut ErrorList) {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let field_path = root.field("cidrs");
-    let cidrs = items(&object["spec"]["cidrs"]);
-    if cidrs.is_empty() {
-        errors.required(&field_path, "at least one CIDR required");
-    }
-    if cidrs.len() > 2 {
-        let value = object["spec"]["cidrs"].clone();
-        errors.invalid(&field_path, value, "may only hold up to 2 values");
+    let spec = Field::spec(object);
+    let cidrs = spec.get("cidrs");
+    cidrs.require_with("at least one CIDR required", errors);
+    if items(cidrs.value).len() > 2 {
+        cidrs.invalid("may only hold up to 2 values", errors);
     }
     let mut is_ipv4 = Vec::new();
-    for (at, cidr) in cidrs.iter().enumerate() {
-        match cidr::parse(text(cidr)) {
-            None => errors.invalid(&field_path.index(at), cidr.clone(), NOT_A_CIDR),
+    for range in cidrs.items() {
+        match cidr::parse(range.text()) {
+            None => range.invalid(NOT_A_CIDR, errors),
             Some(network) => is_ipv4.push(network.addr().is_ipv4()),
         }
     }
@@ -54,6 +50,6 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     {
         let detail =
             "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-        errors.invalid(&field_path, object["spec"]["cidrs"].clone(), detail);
+        cidrs.invalid(detail, errors);
     }
 }

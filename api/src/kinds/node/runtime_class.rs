@@ -23,9 +23,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let handler = text(&object["handler"]);
-    let field_path = FieldPath::root("handler");
-    errors.required_name(&field_path, handler, names::dns1123_label);
+    Field::root(object).get("handler").check_required(names::dns1123_label, errors);
     let scheduling = FieldPath::root("scheduling");
     labels::check(&object["scheduling"]["nodeSelector"], &scheduling.field("nodeSelector"), errors);
     if is_set(&object["overhead"]) && !is_set(&object["overhead"]["podFixed"]) {

@@ -1,6 +1,5 @@
 //! PodDisruptionBudget: limits how many pods may be evicted at the same time.
 
-use crate::int_or_string::IntOrString;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -29,30 +28,14 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     ]
 }
 
-/// Checks a non-negative number, or a percentage up to 100%.
-fn check_count_or_percent(value: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    match IntOrString::from_value(value) {
-        Some(IntOrString::Int(number)) if number < 0 => {
-            errors.invalid(path, value.clone(), "must be greater than or equal to 0");
-        }
-        Some(IntOrString::String(text)) => errors.percent(path, &text, 100),
-        _ => {}
-    }
-}
-
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    if !spec["minAvailable"].is_null() && !spec["maxUnavailable"].is_null() {
-        errors.invalid(&root, spec.clone(), "minAvailable and maxUnavailable cannot be both set");
+    let spec = Field::spec(object);
+    if spec.has("minAvailable") && spec.has("maxUnavailable") {
+        spec.invalid("minAvailable and maxUnavailable cannot be both set", errors);
     }
     for field in ["minAvailable", "maxUnavailable"] {
-        check_count_or_percent(&spec[field], &root.field(field), errors);
+        errors.count_or_percent(&spec.field(field), &spec.value[field], 100);
     }
-    labels::check_selector(&spec["selector"], &root.field("selector"), errors);
-    errors.optional_one_of(
-        &root.field("unhealthyPodEvictionPolicy"),
-        &spec["unhealthyPodEvictionPolicy"],
-        &["AlwaysAllow", "IfHealthyBudget"],
-    );
+    labels::check_selector(&spec.value["selector"], &spec.field("selector"), errors);
+    spec.get("unhealthyPodEvictionPolicy").empty_or_one_of(&["AlwaysAllow", "IfHealthyBudget"], errors);
 }

@@ -49,12 +49,10 @@ pub fn check_binding(object: &Value, namespaced: bool, errors: &mut ErrorList) {
     check_supported(role.get("kind"), kinds, errors);
     role.get("name").check_required(names::path_segment, errors);
     for subject in binding.get("subjects").items() {
-        let has_name = subject.get("name").require(errors);
+        subject.get("name").require(errors);
         match subject.text_of("kind") {
             "ServiceAccount" => {
-                if has_name {
-                    subject.get("name").check(names::dns1123_subdomain, errors);
-                }
+                subject.get("name").empty_or_check(names::dns1123_subdomain, errors);
                 check_supported(subject.get("apiGroup"), &[""], errors);
                 if !namespaced {
                     subject.get("namespace").require(errors);

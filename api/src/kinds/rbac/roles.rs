@@ -5,9 +5,7 @@ use crate::kinds::prelude::*;
 pub fn check_role(object: &Value, namespaced: bool, errors: &mut ErrorList) {
     for rule in Field::root(object).get("rules").items() {
         let is_empty = |name: &str| items(&rule.value[name]).is_empty();
-        if is_empty("verbs") {
-            errors.required(&rule.field("verbs"), "verbs must contain at least one value");
-        }
+        rule.get("verbs").require_with("verbs must contain at least one value", errors);
         if !is_empty("nonResourceURLs") {
             let urls = rule.get("nonResourceURLs");
             if namespaced {
@@ -18,11 +16,7 @@ pub fn check_role(object: &Value, namespaced: bool, errors: &mut ErrorList) {
             }
             continue;
         }
-        if is_empty("apiGroups") {
-            errors.required(&rule.field("apiGroups"), "resource rules must supply at least one api group");
-        }
-        if is_empty("resources") {
-            errors.required(&rule.field("resources"), "resource rules must supply at least one resource");
-        }
+        rule.get("apiGroups").require_with("resource rules must supply at least one api group", errors);
+        rule.get("resources").require_with("resource rules must supply at least one resource", errors);
     }
 }

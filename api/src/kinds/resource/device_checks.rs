@@ -12,11 +12,8 @@ const MAX_BYTES: usize = 10 * 1024;
 
 /// Checks the length of a list, and returns whether it is within the limit.
 pub fn check_count(list: Field<'_, '_>, max: usize, errors: &mut ErrorList) -> bool {
-    let count = items(list.value).len();
-    if count > max {
-        errors.add(FieldError::too_many(list.to_string(), count, max));
-    }
-    count <= max
+    list.max_items(max, errors);
+    items(list.value).len() <= max
 }
 
 /// Checks that the items of a list have different DNS labels as names.
@@ -24,10 +21,7 @@ pub fn check_item_names(items: Field<'_, '_>, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for item in items.items() {
         item.get("name").check_required(names::dns1123_label, errors);
-        let name = text(&item.value["name"]);
-        if !seen.insert(name) {
-            errors.duplicate(&item.get("name"), name);
-        }
+        item.get("name").unique(&mut seen, errors);
     }
 }
 
@@ -66,13 +60,6 @@ pub fn attribute_name(name: &str) -> Vec<String> {
 pub fn forbid_alpha(parent: Field<'_, '_>, fields: &[&str], errors: &mut ErrorList) {
     for name in fields.iter().filter(|name| is_set(&parent.value[**name])) {
         errors.forbidden(&parent.get(name), "belongs to an alpha feature, which is not supported");
-    }
-}
-
-/// Checks a quantity, if it is set.
-pub fn check_quantity(amount: Field<'_, '_>, errors: &mut ErrorList) {
-    if Quantity::from_json(amount.value).is_some_and(|amount| amount.is_negative()) {
-        errors.invalid(&amount, amount.value.clone(), "must be greater than or equal to 0");
     }
 }
 
@@ -127,7 +114,6 @@ pub fn check_driver_data(data: Field<'_, '_>, errors: &mut ErrorList) {
 /// Checks a taint of a device.
 pub fn check_taint(taint: Field<'_, '_>, errors: &mut ErrorList) {
     taint.get("key").check_required(names::qualified_name, errors);
-    let value = text(&taint.value["value"]);
-    errors.reasons(&taint.get("value"), value, names::label_value(value));
+    taint.get("value").check(names::label_value, errors);
     errors.one_of(&taint.get("effect"), &taint.value["effect"], &["NoExecute", "NoSchedule", "None"]);
 }

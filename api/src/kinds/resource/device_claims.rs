@@ -1,8 +1,7 @@
 //! What ResourceClaims and their templates share: the requested devices.
 
 use super::device_checks::{
-    MAX_ITEMS, attribute_name, check_config, check_count, check_item_names, check_quantity, check_selectors,
-    forbid_alpha,
+    MAX_ITEMS, attribute_name, check_config, check_count, check_item_names, check_selectors, forbid_alpha,
 };
 use crate::kinds::prelude::*;
 
@@ -103,29 +102,23 @@ fn check_alternative(request: Field<'_, '_>, errors: &mut ErrorList) {
     let tolerations = request.get("tolerations");
     check_count(tolerations, MAX_TOLERATIONS, errors);
     tolerations.items().for_each(|toleration| check_toleration(toleration, errors));
-    let capacity = request.get("capacity");
-    let amounts = capacity.get("requests");
-    for (name, amount) in entries(amounts.value) {
-        errors.reasons(&amounts.entry(name), name, attribute_name(name));
-        check_quantity(Field::new(amount, &amounts.entry(name)), errors);
+    for (name, amount) in request.get("capacity").get("requests").entries() {
+        errors.reasons(&amount, name, attribute_name(name));
+        amount.quantity_not_negative(errors);
     }
     forbid_alpha(request, &["derivedAttributes"], errors);
 }
 
 fn check_toleration(toleration: Field<'_, '_>, errors: &mut ErrorList) {
     let [key, operator, value, effect] = ["key", "operator", "value", "effect"].map(|it| toleration.get(it));
-    if is_set(key.value) {
-        key.check_required(names::qualified_name, errors);
-    }
+    key.empty_or_check(names::qualified_name, errors);
     errors.one_of(&operator, operator.value, &["Equal", "Exists"]);
     if text(operator.value) == "Exists" && is_set(value.value) {
         errors.invalid(&value, text(value.value), "must be empty for operator `Exists`");
     } else {
         errors.reasons(&value, text(value.value), names::label_value(text(value.value)));
     }
-    if is_set(effect.value) {
-        errors.one_of(&effect, effect.value, &["NoExecute", "NoSchedule", "None"]);
-    }
+    effect.empty_or_one_of(&["NoExecute", "NoSchedule", "None"], errors);
 }
 
 fn check_constraint(constraint: Field<'_, '_>, errors: &mut ErrorList) {
@@ -137,11 +130,7 @@ fn check_constraint(constraint: Field<'_, '_>, errors: &mut ErrorList) {
             name.check_required(attribute_name, errors);
         }
         (Some(name), None) | (None, Some(name)) => {
-            errors.invalid(
-                &name,
-                text(name.value),
-                "a fully qualified name must be a domain and a name separated by a slash",
-            );
+            name.invalid("a fully qualified name must be a domain and a name separated by a slash", errors);
         }
     }
 }

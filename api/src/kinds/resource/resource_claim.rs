@@ -110,10 +110,7 @@ fn validate_status(new: &Value, old: &Value, errors: &mut ErrorList) {
         for field in ["resource", "name", "uid"] {
             consumer.get(field).check_required(|_| Vec::new(), errors);
         }
-        let uid = text(&consumer.value["uid"]);
-        if !uids.insert(uid) {
-            errors.duplicate(&consumer, uid);
-        }
+        consumer.get("uid").at(&consumer).unique(&mut uids, errors);
     }
     if old["metadata"]["deletionTimestamp"].is_string() && !uids.is_subset(&known) {
         errors.forbidden(&consumers, "new entries may not be added while the claim is being deleted");

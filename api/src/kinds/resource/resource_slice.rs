@@ -1,8 +1,8 @@
 //! ResourceSlice: devices that a driver offers.
 
 use super::device_checks::{
-    MAX_ITEMS, attribute_name, check_count, check_item_names, check_quantity, check_taint, driver_name,
-    forbid_alpha, pool_name,
+    MAX_ITEMS, attribute_name, check_count, check_item_names, check_taint, driver_name, forbid_alpha,
+    pool_name,
 };
 use crate::kinds::prelude::*;
 
@@ -117,14 +117,13 @@ fn check_device(device: Field<'_, '_>, errors: &mut ErrorList) {
         let detail = format!("the total number of attributes and capacities must not exceed {MAX_ITEMS}");
         errors.invalid(&device, count, detail);
     }
-    for (name, attribute) in entries(attributes.value) {
-        errors.reasons(&attributes.entry(name), name, attribute_name(name));
-        check_attribute(Field::new(attribute, &attributes.entry(name)), errors);
+    for (name, attribute) in attributes.entries() {
+        errors.reasons(&attribute, name, attribute_name(name));
+        check_attribute(attribute, errors);
     }
-    for (name, capacity) in entries(capacities.value) {
-        let capacity = Field::new(capacity, &capacities.entry(name));
+    for (name, capacity) in capacities.entries() {
         errors.reasons(&capacity, name, attribute_name(name));
-        check_quantity(capacity.get("value"), errors);
+        capacity.get("value").quantity_not_negative(errors);
         let Some(policy) = capacity.find("requestPolicy") else { continue };
         if device.value["allowMultipleAllocations"] != true {
             errors.forbidden(&policy, "allowMultipleAllocations must be true");
@@ -150,19 +149,11 @@ fn check_attribute(attribute: Field<'_, '_>, errors: &mut ErrorList) {
     if types.into_iter().filter_map(|name| attribute.find(name)).count() != 1 {
         errors.invalid(&attribute, Value::Null, "exactly one value must be specified");
     }
-    for value in types.into_iter().filter_map(|name| attribute.find(name)) {
-        if text(value.value).len() > MAX_ATTRIBUTE_LENGTH {
-            errors.add(FieldError::too_long(value.to_string(), MAX_ATTRIBUTE_LENGTH));
-        }
-    }
+    types.into_iter().for_each(|name| attribute.get(name).max_bytes(MAX_ATTRIBUTE_LENGTH, errors));
     if let Some(version) = attribute.find("version")
         && !crate::cel::is_version(text(version.value))
     {
-        errors.invalid(
-            &version,
-            text(version.value),
-            "must be a string compatible with semver.org spec 2.0.0",
-        );
+        version.invalid("must be a string compatible with semver.org spec 2.0.0", errors);
     }
 }
 
@@ -180,7 +171,7 @@ fn check_policy(policy: Field<'_, '_>, errors: &mut ErrorList) {
     }
     check_count(values, MAX_VALID_VALUES, errors);
     let amounts = [policy.get("default"), range.get("min"), range.get("max"), range.get("step")];
-    values.items().chain(amounts).for_each(|amount| check_quantity(amount, errors));
+    values.items().chain(amounts).for_each(|amount| amount.quantity_not_negative(errors));
 }
 
 fn check_counters(counters: Field<'_, '_>, errors: &mut ErrorList) {
@@ -189,9 +180,8 @@ fn check_counters(counters: Field<'_, '_>, errors: &mut ErrorList) {
         1..=MAX_ITEMS => {}
         count => errors.add(FieldError::too_many(counters.to_string(), count, MAX_ITEMS)),
     }
-    for (name, counter) in entries(counters.value) {
-        let counter = Field::new(counter, &counters.entry(name));
+    for (name, counter) in counters.entries() {
         errors.reasons(&counter, name, names::dns1123_label(name));
-        check_quantity(counter.get("value"), errors);
+        counter.get("value").quantity_not_negative(errors);
     }
 }

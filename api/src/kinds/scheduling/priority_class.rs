@@ -48,11 +48,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         let detail = format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");
         errors.forbidden(&FieldPath::root("value"), detail);
     }
-    errors.optional_one_of(
-        &FieldPath::root("preemptionPolicy"),
-        &object["preemptionPolicy"],
-        &["Never", "PreemptLowerPriority"],
-    );
+    Field::root(object).get("preemptionPolicy").empty_or_one_of(&["Never", "PreemptLowerPriority"], errors);
 }
 
 #[cfg(test)]

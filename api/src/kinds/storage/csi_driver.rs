@@ -56,18 +56,12 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
+    let spec = Field::spec(object);
     Field::root(object).get("metadata").get("name").max_bytes(63, errors);
-    errors.optional_one_of(
-        &root.field("fsGroupPolicy"),
-        &spec["fsGroupPolicy"],
-        &["File", "None", "ReadWriteOnceWithFSType"],
-    );
-    for mode in items(&spec["volumeLifecycleModes"]) {
-        errors.one_of(&root.field("volumeLifecycleModes"), mode, &["Ephemeral", "Persistent"]);
-    }
-    for token in Field::new(spec, &root).get("tokenRequests").items() {
+    spec.get("fsGroupPolicy").empty_or_one_of(&["File", "None", "ReadWriteOnceWithFSType"], errors);
+    let modes = spec.get("volumeLifecycleModes");
+    modes.items().for_each(|mode| mode.at(&modes).require_one_of(&["Ephemeral", "Persistent"], errors));
+    for token in spec.get("tokenRequests").items() {
         let detail = "may not specify a duration less than 10 minutes";
         token.get("expirationSeconds").in_range(600..=i64::MAX, detail, errors);
     }

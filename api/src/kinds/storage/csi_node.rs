@@ -32,12 +32,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         volume_drivers::check_csi_driver_name(driver.get("name"), errors);
         driver.get("nodeID").require(errors);
         driver.get("nodeID").max_bytes(MAX_NODE_ID_BYTES, errors);
-        errors
-            .not_negative(&driver.field("allocatable").field("count"), &driver.value["allocatable"]["count"]);
+        driver.get("allocatable").fields_not_negative(&["count"], errors);
         driver.get("topologyKeys").items().for_each(|key| key.check(names::qualified_name, errors));
-        if !seen.insert(driver.text_of("name")) {
-            errors.duplicate(&driver.field("name"), driver.text_of("name"));
-        }
+        driver.get("name").unique(&mut seen, errors);
     }
 }
 

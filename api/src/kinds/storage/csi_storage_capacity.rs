@@ -15,13 +15,9 @@ pub const KIND: Kind = Kind {
 };
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let class = text(&object["storageClassName"]);
-    errors.required_name(&FieldPath::root("storageClassName"), class, names::dns1123_subdomain);
+    let capacity = Field::root(object);
+    capacity.get("storageClassName").check_required(names::dns1123_subdomain, errors);
     labels::check_selector(&object["nodeTopology"], &FieldPath::root("nodeTopology"), errors);
-    for field in ["capacity", "maximumVolumeSize"] {
-        let quantity = object[field].as_str().and_then(|text| text.parse::<Quantity>().ok());
-        if quantity.is_some_and(|quantity| quantity.is_negative()) {
-            Field::root(object).get(field).invalid("must be greater than or equal to 0", errors);
-        }
-    }
+    capacity.get("capacity").quantity_not_negative(errors);
+    capacity.get("maximumVolumeSize").quantity_not_negative(errors);
 }

@@ -38,8 +38,8 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 fn validate(object: &Value, errors: &mut ErrorList) {
     const MAX_PARAMETERS_BYTES: usize = 256 * 1024;
     const MAX_PARAMETERS: usize = 512;
-    let rule = |name: &str| names::qualified_name(&name.to_lowercase());
-    errors.required_name(&FieldPath::root("provisioner"), text(&object["provisioner"]), rule);
+    let class = Field::root(object);
+    class.get("provisioner").check_required(|name| names::qualified_name(&name.to_lowercase()), errors);
     let field_path = FieldPath::root("parameters");
     let size: usize = entries(&object["parameters"]).map(|(key, value)| key.len() + text(value).len()).sum();
     if entries(&object["parameters"]).count() > MAX_PARAMETERS || size > MAX_PARAMETERS_BYTES {
@@ -48,17 +48,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     if entries(&object["parameters"]).any(|(key, _)| key.is_empty()) {
         errors.invalid(&field_path, "", "field can not be empty.");
     }
-    errors.optional_one_of(
-        &FieldPath::root("reclaimPolicy"),
-        &object["reclaimPolicy"],
-        &["Delete", "Retain"],
-    );
-    errors.one_of(
-        &FieldPath::root("volumeBindingMode"),
-        &object["volumeBindingMode"],
-        &["Immediate", "WaitForFirstConsumer"],
-    );
-    Field::root(object).get("allowedTopologies").items().for_each(|term| check_topology(term, errors));
+    class.get("reclaimPolicy").empty_or_one_of(&["Delete", "Retain"], errors);
+    class.get("volumeBindingMode").require_one_of(&["Immediate", "WaitForFirstConsumer"], errors);
+    class.get("allowedTopologies").items().for_each(|term| check_topology(term, errors));
 }
 
 /// Unlike in Kubernetes, a class can be replaced completely if it is Orlop's copy of the default class: the administrator
@@ -84,8 +76,6 @@ fn check_topology(term: Field<'_, '_>, errors: &mut ErrorList) {
         let key = expression.get("key");
         key.or_empty().check(names::qualified_name, errors);
         expression.get("values").require(errors);
-        if !keys.insert(key.text()) {
-            errors.duplicate(&key, key.text());
-        }
+        key.unique(&mut keys, errors);
     }
 }

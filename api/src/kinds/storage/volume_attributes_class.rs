@@ -24,9 +24,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let rule = |name: &str| names::qualified_name(&name.to_lowercase());
-    errors.required_name(&FieldPath::root("driverName"), text(&object["driverName"]), rule);
-    if !is_set(&object["parameters"]) {
-        errors.required(&FieldPath::root("parameters"), "must contain at least one key/value pair");
-    }
+    let class = Field::root(object);
+    class.get("driverName").check_required(|name| names::qualified_name(&name.to_lowercase()), errors);
+    class.get("parameters").require_with("must contain at least one key/value pair", errors);
 }

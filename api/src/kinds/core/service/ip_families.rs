@@ -11,30 +11,27 @@ const POLICIES: [&str; 3] = ["PreferDualStack", "RequireDualStack", "SingleStack
 /// Returns the errors in the specification of a Service that must be found before its cluster IPs are allocated.
 pub fn ip_family_errors(spec: &Value) -> Vec<FieldError> {
     let mut errors = ErrorList(Vec::new());
-    validate(spec, &FieldPath::root("spec"), &mut errors);
+    validate(Field::new(spec, &FieldPath::root("spec")), &mut errors);
     errors.0
 }
 
-pub fn validate(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let families = items(&spec["ipFamilies"]);
-    let path = root.field("ipFamilies");
+pub fn validate(spec: Field<'_, '_>, errors: &mut ErrorList) {
     let mut seen = std::collections::BTreeSet::new();
-    for (index, family) in families.iter().enumerate() {
-        errors.one_of(&path.index(index), family, &IpFamily::ALL.map(IpFamily::name));
-        if !seen.insert(text(family)) {
-            errors.duplicate(&path.index(index), text(family));
-        }
+    for family in spec.get("ipFamilies").items() {
+        errors.one_of(&family, family.value, &IpFamily::ALL.map(IpFamily::name));
+        family.unique(&mut seen, errors);
     }
-    errors.optional_one_of(&root.field("ipFamilyPolicy"), &spec["ipFamilyPolicy"], &POLICIES);
+    spec.get("ipFamilyPolicy").empty_or_one_of(&POLICIES, errors);
 
-    let primary = text(&spec["clusterIP"]);
-    let path = root.field("clusterIPs");
-    let ips = match items(&spec["clusterIPs"]) {
-        [] if !primary.is_empty() => std::slice::from_ref(&spec["clusterIP"]),
+    let families = items(&spec.value["ipFamilies"]);
+    let primary = spec.text_of("clusterIP");
+    let path = spec.field("clusterIPs");
+    let ips = match items(&spec.value["clusterIPs"]) {
+        [] if !primary.is_empty() => std::slice::from_ref(&spec.value["clusterIP"]),
         ips => ips,
     };
     if let Some(detail) = list_problem(primary, ips) {
-        errors.invalid(&path, spec["clusterIPs"].clone(), detail);
+        errors.invalid(&path, spec.value["clusterIPs"].clone(), detail);
     }
     for (index, ip) in ips.iter().enumerate().skip(usize::from(primary == "None")) {
         pod_spec::check_ip(ip, &path.index(index), errors);
