@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::pod_status;
 use super::qos::{self, COMPUTE, ComputeResources, QosClass, RequestAndLimit};
 use super::resources::{ContainerResources, PodResources, ResourceKind, ResourceList};
-use crate::json::fields::items;
+use crate::json::fields::{entries, items};
 use crate::quantity::Quantity;
 
 /// Returns the owner reference of the object's controller.
@@ -78,17 +78,12 @@ fn container_resources<'a>(
 
 /// Parses a map of quantities. Skips invalid ones.
 pub fn amounts(list: &Value) -> ResourceList<'_> {
-    let entries = list.as_object().into_iter().flatten();
-    entries.filter_map(|(name, value)| Some((name.as_str(), quantity(value)?))).collect()
+    entries(list).filter_map(|(name, value)| Some((name, Quantity::from_json(value)?))).collect()
 }
 
 fn compute(resources: &Value) -> ComputeResources {
     COMPUTE.map(|name| RequestAndLimit {
-        request: quantity(&resources["requests"][name]),
-        limit: quantity(&resources["limits"][name]),
+        request: Quantity::from_json(&resources["requests"][name]),
+        limit: Quantity::from_json(&resources["limits"][name]),
     })
-}
-
-fn quantity(value: &Value) -> Option<Quantity> {
-    value.as_str()?.parse().ok()
 }

@@ -54,8 +54,7 @@ pub(super) struct RuleInput<'a> {
     pub is_unchanged: bool,
 }
 
-/// Indexes of the variables.
-const SELF: usize = 0;
+/// Index of the variable `oldSelf`.
 const OLD: usize = 1;
 /// Maximum length of a message from `messageExpression` in bytes.
 const MAX_MESSAGE_BYTES: usize = 5 * 1024;
@@ -179,14 +178,13 @@ fn variables<'a>(
     node: &'a StructuralSchema,
     input: RuleInput<'a>,
 ) -> [cel::CelValue<'a>; 2] {
-    let mut variables = [cel::CelValue::Null, cel::CelValue::Null];
-    variables[SELF] = cel::CelValue::read(input.value, Some(node));
     let old = input.old.map(|old| cel::CelValue::read(old, Some(node)));
-    variables[OLD] = match rule.optional_old {
-        true => cel::CelValue::Optional(old.map(Arc::new)),
-        false => old.unwrap_or(cel::CelValue::Null),
+    let old = if rule.optional_old {
+        cel::CelValue::Optional(old.map(Arc::new))
+    } else {
+        old.unwrap_or(cel::CelValue::Null)
     };
-    variables
+    [cel::CelValue::read(input.value, Some(node)), old]
 }
 
 /// Returns the path of the field to report.

@@ -27,12 +27,9 @@ fn prepare_for_create(daemon_set: &mut JsonObject, _: &CreateContext<'_>) {
 
 fn prepare_for_update(daemon_set: &mut JsonObject, before: &JsonObject) {
     let template = |object: &JsonObject| object.get("spec").and_then(|spec| spec.get("template")).cloned();
-    let old: i64 = before
-        .get("metadata")
-        .and_then(|metadata| metadata["annotations"].get(TEMPLATE_GENERATION))
-        .and_then(Value::as_str)
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_default();
+    let metadata = before.get("metadata").unwrap_or(&Value::Null);
+    // Error ignored: without a valid annotation, counting starts again.
+    let old: i64 = text(&metadata["annotations"][TEMPLATE_GENERATION]).parse().unwrap_or_default();
     let new = if template(daemon_set) == template(before) { old } else { old.saturating_add(1) };
     let annotations = object_in(object_in(daemon_set, "metadata"), "annotations");
     annotations.insert(TEMPLATE_GENERATION.to_owned(), new.to_string().into());

@@ -9,7 +9,7 @@ pub const KIND: Kind = Kind {
     set_defaults,
     validate,
     validate_update: |new, old, errors| check_same(new, old, &["spec", "selector"], errors),
-    columns,
+    columns: |object, now| columns(object, cell::selector(&object["spec"]["selector"]), now),
     pod_template: &["spec", "template"],
     access: Access::EDIT,
     warnings_on_create: pod_warnings::of_workload_name,
@@ -22,7 +22,8 @@ fn set_defaults(map: &mut JsonObject) {
     pod_defaults::template(spec);
 }
 
-fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
+/// Returns the columns of a ReplicaSet or ReplicationController. Only their selectors have different forms.
+pub fn columns(object: &Value, selector: Value, now: Timestamp) -> Vec<Column> {
     let status = &object["status"];
     let [names, images] = cell::containers(&object["spec"]["template"]["spec"]);
     vec![
@@ -33,7 +34,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         Column::age(object, now),
         Column::wide("Containers", names),
         Column::wide("Images", images),
-        Column::wide("Selector", cell::selector(&object["spec"]["selector"])),
+        Column::wide("Selector", selector),
     ]
 }
 

@@ -175,9 +175,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 /// Whether a Job is suspended and has no pods left.
 fn is_stopped(job: &Value) -> bool {
     let status = &job["status"];
-    let is_suspended = |condition: &Value| condition["type"] == "Suspended" && condition["status"] == "True";
     job["spec"]["suspend"] == true
-        && (status["startTime"].is_null() || items(&status["conditions"]).iter().any(is_suspended))
+        && (status["startTime"].is_null() || has_condition(job, "Suspended"))
         && status["active"].as_i64().unwrap_or(0) == 0
 }
 
@@ -203,12 +202,7 @@ fn fixed_pod_spec(job_spec: &Value) -> Value {
 
 /// Adds a selector and pod labels with the UID of a Job, unless `manualSelector` is true.
 fn add_job_selector(map: &mut JsonObject, uid: &str) {
-    let name = map
-        .get("metadata")
-        .and_then(|metadata| metadata.get("name"))
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-        .to_owned();
+    let name = map.get("metadata").map_or("", |metadata| text(&metadata["name"])).to_owned();
     let spec = object_in(map, "spec");
     if spec.get("manualSelector") == Some(&Value::Bool(true)) {
         return;

@@ -66,19 +66,16 @@ const MIN_EXPIRATION_SECONDS: i64 = 600;
 
 const APPROVALS: [&str; 2] = ["Approved", "Denied"];
 
+fn has_condition(request: &Value, kind: &str) -> bool {
+    condition::find(items(&request["status"]["conditions"]), kind).is_some()
+}
+
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
-    let has = |name: &str| items(&status["conditions"]).iter().any(|condition| condition["type"] == name);
-    let mut state = if has("Denied") {
-        "Denied"
-    } else if has("Approved") {
-        "Approved"
-    } else {
-        "Pending"
-    }
-    .to_owned();
-    if has("Failed") {
+    let decision = ["Denied", "Approved"].into_iter().find(|kind| has_condition(object, kind));
+    let mut state = decision.unwrap_or("Pending").to_owned();
+    if has_condition(object, "Failed") {
         state.push_str(",Failed");
     }
     if !text(&status["certificate"]).is_empty() {
@@ -150,12 +147,8 @@ fn check_conditions(object: &Value, errors: &mut ErrorList) {
 
 /// Checks that an update of a CertificateSigningRequest does not remove its conditions.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let had =
-        |kind: &str| items(&old["status"]["conditions"]).iter().any(|condition| condition["type"] == kind);
-    let has =
-        |kind: &str| items(&new["status"]["conditions"]).iter().any(|condition| condition["type"] == kind);
     for kind in ["Approved", "Denied", "Failed"] {
-        if had(kind) && !has(kind) {
+        if has_condition(old, kind) && !has_condition(new, kind) {
             let detail = format!("updates may not remove a condition of type {kind:?}");
             errors.forbidden(&FieldPath::root("status.conditions"), detail);
         }

@@ -22,10 +22,7 @@ pub fn check_immutable_flag(new: &Value, old: &Value, fields: &[&str], errors: &
     if old["immutable"] != true {
         return;
     }
-    if new["immutable"] != true {
-        errors.forbidden(&FieldPath::root("immutable"), "field is immutable when `immutable` is set");
-    }
-    for field in fields {
+    for field in ["immutable"].iter().chain(fields) {
         if new[*field] != old[*field] {
             errors.forbidden(&FieldPath::root(field), "field is immutable when `immutable` is set");
         }

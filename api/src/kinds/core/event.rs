@@ -59,21 +59,17 @@ const SELECTABLE_FIELDS: &[SelectableField] = &[
 ];
 
 fn to_stored(event: &mut JsonObject) {
-    rename_fields(event, RENAMED_FIELDS.iter().map(|(served, stored)| (*served, *stored)));
+    RENAMED_FIELDS.into_iter().for_each(|(served, stored)| rename_field(event, served, stored));
 }
 
 fn from_stored(event: &mut JsonObject) {
-    rename_fields(event, RENAMED_FIELDS.iter().map(|(served, stored)| (*stored, *served)));
+    RENAMED_FIELDS.into_iter().for_each(|(served, stored)| rename_field(event, stored, served));
 }
 
-fn rename_fields<'a>(event: &mut JsonObject, names: impl Iterator<Item = (&'a str, &'a str)>) {
-    let mut renamed = JsonObject::new();
-    for (from, to) in names {
-        if let Some(value) = event.remove(from) {
-            renamed.insert(to.to_owned(), value);
-        }
+fn rename_field(event: &mut JsonObject, from: &str, to: &str) {
+    if let Some(value) = event.remove(from) {
+        event.insert(to.to_owned(), value);
     }
-    event.extend(renamed);
 }
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {

@@ -16,7 +16,7 @@ pub const KIND: Kind = Kind {
     subresources: &[FINALIZE, STATUS],
     set_defaults,
     prepare_for_create,
-    prepare_for_update,
+    prepare_for_update: copy_finalizers,
     check_name: names::dns1123_label,
     generation: Generation::Absent,
     columns,
@@ -48,8 +48,8 @@ fn prepare_for_create(namespace: &mut JsonObject, _: &CreateContext<'_>) {
     }
 }
 
-fn prepare_for_update(namespace: &mut JsonObject, before: &JsonObject) {
-    let finalizers = before.get("spec").and_then(|spec| spec.get("finalizers")).cloned();
+fn copy_finalizers(namespace: &mut JsonObject, from: &JsonObject) {
+    let finalizers = from.get("spec").and_then(|spec| spec.get("finalizers")).cloned();
     let spec = object_in(namespace, "spec");
     match finalizers {
         Some(finalizers) => spec.insert("finalizers".to_owned(), finalizers),
@@ -58,16 +58,10 @@ fn prepare_for_update(namespace: &mut JsonObject, before: &JsonObject) {
 }
 
 fn restore_except_finalizers(new: &mut Value, old: &Value, _: &str) {
-    let finalizers = new.get("spec").and_then(|spec| spec.get("finalizers")).cloned();
-    let mut updated = old.clone();
-    if let Value::Object(map) = &mut updated {
-        let spec = object_in(map, "spec");
-        match finalizers {
-            Some(finalizers) => spec.insert("finalizers".to_owned(), finalizers),
-            None => spec.remove("finalizers"),
-        };
+    let requested = std::mem::replace(new, old.clone());
+    if let (Value::Object(namespace), Value::Object(requested)) = (new, &requested) {
+        copy_finalizers(namespace, requested);
     }
-    *new = updated;
 }
 
 fn set_defaults(map: &mut JsonObject) {

@@ -17,7 +17,7 @@ pub const KIND: Kind = Kind {
     set_defaults,
     prepare_for_create: creation::prepare,
     prepare_for_update,
-    validate,
+    validate: pod_spec::check_pod,
     validate_create,
     warnings_on_create: pod_warnings::of_pod,
     validate_update,
@@ -92,10 +92,6 @@ fn host_port(port: &mut JsonObject) {
     if let Some(number) = port.get("containerPort").cloned() {
         set_default(port, "hostPort", number);
     }
-}
-
-fn validate(pod: &Value, errors: &mut ErrorList) {
-    pod_spec::check_pod(pod, errors);
 }
 
 fn validate_create(pod: &Value, errors: &mut ErrorList) {

@@ -1,5 +1,6 @@
 //! ReplicationController: keeps a number of pods running. Replaced by ReplicaSet.
 
+use crate::kinds::apps::replica_set;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -13,7 +14,7 @@ pub const KIND: Kind = Kind {
     orphans_dependents: true,
     set_defaults,
     validate,
-    columns,
+    columns: |object, now| replica_set::columns(object, cell::pairs(&object["spec"]["selector"]), now),
     quota: QuotaUsage::Name,
     selectable_fields: &[SelectableField { default: "0", ..SelectableField::new("status.replicas") }],
     pod_template: &["spec", "template"],
@@ -32,22 +33,6 @@ fn set_defaults(map: &mut JsonObject) {
     if spec.contains_key("template") {
         pod_defaults::template(spec);
     }
-}
-
-fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    let spec = &object["spec"];
-    let status = &object["status"];
-    let [names, images] = cell::containers(&spec["template"]["spec"]);
-    vec![
-        Column::name(object),
-        Column::number("Desired", cell::count(&spec["replicas"])),
-        Column::number("Current", cell::count(&status["replicas"])),
-        Column::number("Ready", cell::count(&status["readyReplicas"])),
-        Column::age(object, now),
-        Column::wide("Containers", names),
-        Column::wide("Images", images),
-        Column::wide("Selector", cell::pairs(&spec["selector"])),
-    ]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -5,16 +5,13 @@ use crate::kinds::prelude::*;
 
 /// Returns the row condition `Completed` of finished pods. Clients can hide these rows.
 pub fn conditions(pod: &Value) -> Vec<Value> {
-    match text(&pod["status"]["phase"]) {
-        phase @ ("Succeeded" | "Failed") => {
-            let message = match phase {
-                "Succeeded" => "The pod has completed successfully.",
-                _ => "The pod failed.",
-            };
-            vec![json!({"type": "Completed", "status": "True", "reason": phase, "message": message})]
-        }
-        _ => Vec::new(),
-    }
+    let phase = text(&pod["status"]["phase"]);
+    let message = match phase {
+        "Succeeded" => "The pod has completed successfully.",
+        "Failed" => "The pod failed.",
+        _ => return Vec::new(),
+    };
+    vec![json!({"type": "Completed", "status": "True", "reason": phase, "message": message})]
 }
 
 /// Summary of a pod's container statuses.

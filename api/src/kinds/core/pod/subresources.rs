@@ -77,7 +77,7 @@ fn check_status(new: &Value, old: &Value, errors: &mut ErrorList) {
 
 /// Checks that existing ephemeral containers are neither changed nor removed.
 fn check_ephemeral_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    super::validate(new, errors);
+    pod_spec::check_pod(new, errors);
     let path = FieldPath::root("spec.ephemeralContainers");
     if old["metadata"]["annotations"].get(MIRROR).is_some() {
         return errors.forbidden(&path, "static pods do not support ephemeral containers");
@@ -85,23 +85,18 @@ fn check_ephemeral_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     let now = items(&new["spec"]["ephemeralContainers"]);
     for before in items(&old["spec"]["ephemeralContainers"]) {
         let name = text(&before["name"]);
-        match now.iter().find(|container| container["name"] == before["name"]) {
-            None => errors.forbidden(
-                &path,
-                format!("existing ephemeral containers {name:?} may not be removed\n").as_str(),
-            ),
-            Some(after) if after != before => errors.forbidden(
-                &path,
-                format!("existing ephemeral containers {name:?} may not be changed\n").as_str(),
-            ),
-            Some(_) => {}
-        }
+        let change = match now.iter().find(|container| container["name"] == before["name"]) {
+            None => "removed",
+            Some(after) if after != before => "changed",
+            Some(_) => continue,
+        };
+        errors.forbidden(&path, format!("existing ephemeral containers {name:?} may not be {change}\n"));
     }
 }
 
 /// Checks a resize: only CPU and memory of containers can change, and the pod must keep its QoS class.
 fn check_resize(new: &Value, old: &Value, errors: &mut ErrorList) {
-    super::validate(new, errors);
+    pod_spec::check_pod(new, errors);
     let root = FieldPath::root("spec");
     if old["metadata"]["annotations"].get(MIRROR).is_some() {
         let field_path = FieldPath::root("metadata.annotations[kubernetes.io/config.mirror]");
@@ -183,9 +178,7 @@ fn check_not_removed(now: &Value, before: &Value, path: &FieldPath<'_>, errors: 
     let field_path = path.field("resources");
     for list in ["requests", "limits"] {
         for name in ["cpu", "memory"] {
-            let amount = |resources: &Value| {
-                resources[list][name].as_str().and_then(|text| text.parse::<Quantity>().ok())
-            };
+            let amount = |resources: &Value| Quantity::from_json(&resources[list][name]);
             if amount(before).is_some() && amount(now).is_none() {
                 let detail = format!("resource {list} cannot be removed");
                 errors.forbidden(&field_path.field(list), detail.as_str());
