@@ -27,12 +27,9 @@ fn prepare_for_create(daemon_set: &mut JsonObject, _: &CreateContext<'_>) {
 
 fn prepare_for_update(daemon_set: &mut JsonObject, before: &JsonObject) {
     let template = |object: &JsonObject| object.get("spec").and_then(|spec| spec.get("template")).cloned();
-    let old: i64 = before
-        .get("metadata")
-        .and_then(|metadata| metadata["annotations"].get(TEMPLATE_GENERATION))
-        .and_then(Value::as_str)
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_default();
+    let metadata = before.get("metadata").unwrap_or(&Value::Null);
+    // Error ignored: without a valid annotation, counting starts again.
+    let old: i64 = text(&metadata["annotations"][TEMPLATE_GENERATION]).parse().unwrap_or_default();
     let new = if template(daemon_set) == template(before) { old } else { old.saturating_add(1) };
     let annotations = object_in(object_in(daemon_set, "metadata"), "annotations");
     annotations.insert(TEMPLATE_GENERATION.to_owned(), new.to_string().into());
@@ -72,18 +69,14 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    for field in ["minReadySeconds", "revisionHistoryLimit"] {
-        errors.not_negative(&root.field(field), &spec[field]);
-    }
-    check_selector(spec, &root, "deployment", errors);
-    check_template(spec, &root, errors);
-    let strategy = root.field("updateStrategy");
-    errors.one_of(&strategy.field("type"), &spec["updateStrategy"]["type"], &["RollingUpdate", "OnDelete"]);
-    if text(&spec["updateStrategy"]["type"]) == "RollingUpdate" {
-        let rolling = &spec["updateStrategy"]["rollingUpdate"];
-        check_rolling(rolling, &strategy.field("rollingUpdate"), true, errors);
+    let spec = Field::spec(object);
+    spec.fields_not_negative(&["minReadySeconds", "revisionHistoryLimit"], errors);
+    check_selector(spec, "deployment", errors);
+    check_template(spec, errors);
+    let strategy = spec.get("updateStrategy");
+    strategy.get("type").require_one_of(&["OnDelete", "RollingUpdate"], errors);
+    if strategy.text_of("type") == "RollingUpdate" {
+        check_rolling(strategy.get("rollingUpdate"), true, errors);
     }
 }
 

@@ -1,5 +1,7 @@
 //! CertificateSigningRequest: request for an X.509 certificate.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 
 use crate::checks::signer::check_signer;
@@ -64,19 +66,16 @@ const MIN_EXPIRATION_SECONDS: i64 = 600;
 
 const APPROVALS: [&str; 2] = ["Approved", "Denied"];
 
+fn has_condition(request: &Value, kind: &str) -> bool {
+    condition::find(items(&request["status"]["conditions"]), kind).is_some()
+}
+
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let spec = &object["spec"];
     let status = &object["status"];
-    let has = |name: &str| items(&status["conditions"]).iter().any(|condition| condition["type"] == name);
-    let mut state = if has("Denied") {
-        "Denied"
-    } else if has("Approved") {
-        "Approved"
-    } else {
-        "Pending"
-    }
-    .to_owned();
-    if has("Failed") {
+    let decision = ["Denied", "Approved"].into_iter().find(|kind| has_condition(object, kind));
+    let mut state = decision.unwrap_or("Pending").to_owned();
+    if has_condition(object, "Failed") {
         state.push_str(",Failed");
     }
     if !text(&status["certificate"]).is_empty() {
@@ -97,36 +96,24 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    let field_path = root.field("request");
+    let spec = Field::spec(object);
+    let request = spec.get("request");
     // Error ignored: an empty request is refused.
-    let decoded = base64::prelude::BASE64_STANDARD.decode(text(&spec["request"])).unwrap_or_default();
+    let decoded = base64::prelude::BASE64_STANDARD.decode(request.text()).unwrap_or_default();
     if decoded.is_empty() {
-        errors.required(&field_path, "");
+        errors.required(&request, "");
     } else if !String::from_utf8_lossy(&decoded).contains("-----BEGIN CERTIFICATE REQUEST-----") {
-        errors.invalid(&field_path, spec["request"].clone(), "PEM block type must be CERTIFICATE REQUEST");
+        request.invalid("PEM block type must be CERTIFICATE REQUEST", errors);
     }
-    let usages = items(&spec["usages"]);
-    let field_path = root.field("usages");
-    if usages.is_empty() {
-        errors.required(&field_path, "usages must be provided");
+    spec.get("usages").require_with("usages must be provided", errors);
+    let mut seen = BTreeSet::new();
+    for usage in spec.get("usages").items() {
+        usage.one_of(USAGES, errors);
+        usage.unique(&mut seen, errors);
     }
-    for (at, usage) in usages.iter().enumerate() {
-        if !USAGES.contains(&text(usage)) {
-            errors.add(FieldError::not_supported(field_path.index(at).to_string(), usage.clone(), USAGES));
-        }
-        if usages[..at].contains(usage) {
-            errors.duplicate(&field_path.index(at), usage.clone());
-        }
-    }
-    check_signer(text(&spec["signerName"]), &root.field("signerName"), errors);
-    if let Some(seconds) = spec["expirationSeconds"].as_i64()
-        && seconds < MIN_EXPIRATION_SECONDS
-    {
-        let detail = "may not specify a duration less than 600 seconds (10 minutes)";
-        errors.invalid(&root.field("expirationSeconds"), seconds, detail);
-    }
+    check_signer(spec.text_of("signerName"), &spec.field("signerName"), errors);
+    let detail = "may not specify a duration less than 600 seconds (10 minutes)";
+    spec.get("expirationSeconds").in_range(MIN_EXPIRATION_SECONDS..=i64::MAX, detail, errors);
     check_conditions(object, errors);
 }
 
@@ -160,12 +147,8 @@ fn check_conditions(object: &Value, errors: &mut ErrorList) {
 
 /// Checks that an update of a CertificateSigningRequest does not remove its conditions.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let had =
-        |kind: &str| items(&old["status"]["conditions"]).iter().any(|condition| condition["type"] == kind);
-    let has =
-        |kind: &str| items(&new["status"]["conditions"]).iter().any(|condition| condition["type"] == kind);
     for kind in ["Approved", "Denied", "Failed"] {
-        if had(kind) && !has(kind) {
+        if has_condition(old, kind) && !has_condition(new, kind) {
             let detail = format!("updates may not remove a condition of type {kind:?}");
             errors.forbidden(&FieldPath::root("status.conditions"), detail);
         }

@@ -1,5 +1,6 @@
 //! ReplicationController: keeps a number of pods running. Replaced by ReplicaSet.
 
+use crate::kinds::apps::replica_set;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -13,7 +14,7 @@ pub const KIND: Kind = Kind {
     orphans_dependents: true,
     set_defaults,
     validate,
-    columns,
+    columns: |object, now| replica_set::columns(object, cell::pairs(&object["spec"]["selector"]), now),
     quota: QuotaUsage::Name,
     selectable_fields: &[SelectableField { default: "0", ..SelectableField::new("status.replicas") }],
     pod_template: &["spec", "template"],
@@ -34,48 +35,15 @@ fn set_defaults(map: &mut JsonObject) {
     }
 }
 
-fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    let spec = &object["spec"];
-    let status = &object["status"];
-    let [names, images] = cell::containers(&spec["template"]["spec"]);
-    vec![
-        Column::name(object),
-        Column::number("Desired", cell::count(&spec["replicas"])),
-        Column::number("Current", cell::count(&status["replicas"])),
-        Column::number("Ready", cell::count(&status["readyReplicas"])),
-        Column::age(object, now),
-        Column::wide("Containers", names),
-        Column::wide("Images", images),
-        Column::wide("Selector", cell::pairs(&spec["selector"])),
-    ]
-}
-
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    for field in ["replicas", "minReadySeconds"] {
-        errors.not_negative(&root.field(field), &spec[field]);
+    let spec = Field::spec(object);
+    spec.fields_not_negative(&["replicas", "minReadySeconds"], errors);
+    spec.get("selector").require(errors);
+    let Some(template) = spec.find("template") else { return errors.required(&spec.field("template"), "") };
+    let labels = &template.value["metadata"]["labels"];
+    if entries(&spec.value["selector"]).any(|(key, value)| labels.get(key) != Some(value)) {
+        template.get("metadata").get("labels").invalid("`selector` does not match template `labels`", errors);
     }
-    if !is_set(&spec["selector"]) {
-        errors.required(&root.field("selector"), "");
-    }
-    if spec["template"].is_null() {
-        errors.required(&root.field("template"), "");
-        return;
-    }
-    let template = &spec["template"]["metadata"]["labels"];
-    if entries(&spec["selector"]).any(|(key, value)| template.get(key) != Some(value)) {
-        let field_path = FieldPath::root("spec.template.metadata.labels");
-        errors.invalid(&field_path, template.clone(), "`selector` does not match template `labels`");
-    }
-    pod_spec::check_template(&spec["template"], &root.field("template"), errors);
-
-    let policy = &spec["template"]["spec"]["restartPolicy"];
-    if policy != "Always" {
-        errors.add(FieldError::not_supported(
-            "spec.template.spec.restartPolicy",
-            policy.clone(),
-            &["Always"],
-        ));
-    }
+    pod_spec::check_template(template.value, &template, errors);
+    template.get("spec").get("restartPolicy").one_of(&["Always"], errors);
 }
