@@ -60,10 +60,10 @@ fn applies_json_patch() {
 fn json_patch_replaces_a_missing_member() {
     let mut document = json!({"metadata": {}});
     let patch = json!([{"op": "replace", "path": "/metadata/annotations", "value": {"a": "b"}}]);
-    super::json_patch::apply(&mut document, &patch).expect("applies");
+    super::json(&mut document, &patch).expect("applies");
     assert_eq!(document, json!({"metadata": {"annotations": {"a": "b"}}}));
     let patch = json!([{"op": "replace", "path": "/status/error", "value": 1}]);
-    assert!(super::json_patch::apply(&mut document, &patch).is_err());
+    assert!(super::json(&mut document, &patch).is_err());
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Target for what a build reads: a Dockerfile, the variables in its arguments, and `.dockerignore`.
 
+use std::collections::BTreeMap;
+
 use dockerfile_core::{Expander, IgnoreRules, Wildcard, has_wildcards, parse};
 
 /// Reads an input as a Dockerfile, as texts with variables, and as patterns.
@@ -34,7 +36,7 @@ fn check_instructions(input: &[u8]) {
 /// Expands each line. Splitting the result into words must drop nothing but whitespace.
 fn check_expansion(text: &str) {
     let variables = [("a", "src/é x.tar.gz"), ("b", "*\n\\?"), ("empty", "")];
-    let variables = Vec::from_iter(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let variables = BTreeMap::from(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let visible = |text: &str| text.replace(char::is_whitespace, "");
     for escape in ['\\', '`'] {
         let expander = Expander::new(escape);
