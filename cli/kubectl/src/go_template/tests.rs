@@ -30,7 +30,7 @@ fn templates_are_rendered() {
         (r#"{{define "t"}}<{{.}}>{{end}}{{template "t" .s}}{{print 1 2 "}}"}}"#, "<web>1 2}}"),
         (r#"{{html "<"}}{{js "'"}}{{urlquery "a b&"}}"#, r"&lt;\'a+b%26"),
     ] {
-        assert_eq!(render(template, true).as_deref(), Ok(expected), "{template}");
+        assert_eq!(render(template, true).unwrap(), expected, "{template}");
     }
 }
 

@@ -18,7 +18,7 @@ fn pod_list() -> Value {
 fn check(template: &str, expected: &str) {
     let value = pod_list();
     let text = Template::parse(template).and_then(|parsed| parsed.render(&value));
-    assert_eq!(text.as_deref(), Ok(expected), "{template}");
+    assert_eq!(text.unwrap(), expected, "{template}");
 }
 
 #[test]
