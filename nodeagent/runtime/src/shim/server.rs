@@ -2,6 +2,7 @@
 
 mod requests;
 mod streams;
+mod termination;
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
+use self::termination::Termination;
 use super::bundle::{self, ExitRecord, PidNamespace, ShimConfig};
 use super::cri_log::{CriLogWriter, Stream};
 use super::protocol::{self, FrameType, ParseResult};
@@ -108,6 +110,7 @@ struct ShimProcess {
     close_stdin: bool,
     exit_code: Option<i32>,
     drain_until: Option<Instant>,
+    termination: Option<Termination>,
 }
 
 struct ShimServer {
@@ -173,6 +176,11 @@ impl ShimServer {
             }
 
             self.check_attach_timeout(Instant::now());
+            for process in &mut self.processes {
+                if let Some(termination) = &mut process.termination {
+                    termination.advance(process.pid, Instant::now());
+                }
+            }
             self.finish_exited(&mut buffer);
             let is_finished = |client: &ShimClientConnection| {
                 client.state == ConnectionState::Done && client.outbox.is_empty()
@@ -233,7 +241,8 @@ impl ShimServer {
         let exit_at =
             self.exit_recorded_at.filter(|_| !self.has_unsent_output()).map(|at| at + DRAIN_TIMEOUT);
         let unattached = self.awaits_attach.then(|| self.created_at + ATTACH_TIMEOUT);
-        let next = drains.chain(unstarted).chain(unattached).chain(exit_at).min();
+        let kills = self.processes.iter().filter_map(|process| Some(process.termination.as_ref()?.due));
+        let next = drains.chain(kills).chain(unstarted).chain(unattached).chain(exit_at).min();
         next.map_or(-1, |at| at.saturating_duration_since(now).as_millis() as i32 + 1)
     }
 
@@ -352,6 +361,9 @@ impl ShimServer {
 
             process.exit_code = Some(code);
             process.drain_until = Some(Instant::now() + DRAIN_TIMEOUT);
+            if process.termination.take().is_some() {
+                termination::kill_group(pid);
+            }
 
             // Process 0 is the main one. Only in its own PID namespace does the kernel kill the others with it.
             if process.number == 0 {

@@ -17,6 +17,7 @@ pub fn all() -> Vec<(&'static str, Test)> {
     vec![
         ("output_and_exit_code_are_recorded", |w| output(w).boxed_local()),
         ("missing_program_fails_container_start", |w| missing_program(w).boxed_local()),
+        ("exec_that_times_out_leaves_no_child_to_pid_1", |w| exec_with_children(w).boxed_local()),
         ("containers_are_isolated", |w| isolation(w).boxed_local()),
         ("exec_has_same_privileges_as_container", |w| credentials(w).boxed_local()),
         ("default_seccomp_profile_blocks_system_calls", |w| seccomp(w).boxed_local()),
@@ -79,6 +80,30 @@ async fn missing_program(fixture: &mut RuntimeFixture) -> Outcome {
     let slow = vec!["/orlop".to_owned(), "workload".to_owned(), "sleep".to_owned()];
     let exec = node.exec_sync(&id, slow, Duration::from_millis(100)).await;
     check_equal("slow exec", exec, Err(RuntimeError::Timeout(Duration::from_millis(100))))
+}
+
+async fn exec_with_children(fixture: &mut RuntimeFixture) -> Outcome {
+    let node = &fixture.nodes[0];
+    let (_, id) = start(node, fixture.pod(), fixture.container(&["sleep"])).await?;
+    let command = ["/orlop", "workload", "parent", "parent", "sleep"].map(str::to_owned);
+    let timeout = Duration::from_secs(2);
+    check_equal(
+        "exec",
+        node.exec_sync(&id, command.into(), timeout).await,
+        Err(RuntimeError::Timeout(timeout)),
+    )?;
+
+    // This PID 1 reaps nothing, so only it and the process that lists may be left.
+    let mut processes = 0;
+    for _ in 0..20 {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let entries = exec_workload(node, &id, &["list", "/proc"]).await?;
+        processes = entries.split_whitespace().filter(|name| name.parse::<u32>().is_ok()).count();
+        if processes == 2 {
+            break;
+        }
+    }
+    check_equal("processes", processes, 2)
 }
 
 async fn isolation(fixture: &mut RuntimeFixture) -> Outcome {

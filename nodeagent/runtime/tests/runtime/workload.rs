@@ -10,6 +10,7 @@ pub fn run(args: &[String]) -> ExitCode {
     let arg = |index: usize| args.get(index).map_or("", String::as_str);
     match arg(0) {
         "sleep" => std::thread::sleep(Duration::from_secs(600)),
+        "parent" => drop(std::process::Command::new("/orlop").arg("workload").args(&args[1..]).status()),
         "print" => println!("{}", args[1..].join(" ")),
         "both" => {
             println!("out");

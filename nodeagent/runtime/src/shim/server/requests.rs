@@ -126,6 +126,7 @@ impl ShimServer {
             close_stdin: false,
             exit_code: None,
             drain_until: None,
+            termination: None,
         });
     }
 

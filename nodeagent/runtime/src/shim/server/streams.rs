@@ -131,8 +131,7 @@ impl ShimServer {
                 let Some(process) = found else { return };
                 process.close_stdin = true;
                 if kill && process.exit_code.is_none() {
-                    // SAFETY: the process is our child and has not been reaped. It leads its own process group.
-                    unsafe { libc::kill(-process.pid, libc::SIGKILL) };
+                    process.termination = Some(super::Termination::new());
                 }
                 if process.tty {
                     process.streams = ContainerIo::default();
