@@ -11,7 +11,9 @@ use api::rbac::Rule;
 use api_typed::app::ROUTE_KINDS;
 use gateway_core::error_counts::error_rate::{self, Rise};
 use gateway_core::error_counts::probe::PROBES_PER_ROUND;
-use gateway_core::error_counts::{ERRORS_RESOURCE, MAX_ROUTES, PROBES_RESOURCE, RouteCounts, Summary, Tally};
+use gateway_core::error_counts::{
+    BASELINE_SECONDS, ERRORS_RESOURCE, MAX_ROUTES, PROBES_RESOURCE, RouteCounts, Summary, Tally,
+};
 use jiff::Timestamp;
 use serde::Deserialize as _;
 
@@ -56,6 +58,8 @@ pub struct Release<'a> {
     pub observed_from: Timestamp,
     /// End of the observation.
     pub observed_until: Timestamp,
+    /// Last time at which an earlier release was rolled back because of [`GATEWAY_ERRORS`].
+    pub last_rollback: Option<Timestamp>,
 }
 
 /// Result of [`check_routes`].
@@ -95,7 +99,7 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
 
     // Read the counts of the gateways. If that fails, retry until the grace period is over.
     let may_wait = now < after(release.observed_until, GRACE_SECONDS);
-    let summary = match release.result(ERRORS_RESOURCE, reads).map(parse) {
+    let mut summary = match release.result(ERRORS_RESOURCE, reads).map(parse) {
         None => return RouteVerdict::Read(release.read(ERRORS_RESOURCE, release.routes, now)),
         Some(Ok(summary)) => summary,
         Some(Err(_)) if may_wait => return next,
@@ -103,6 +107,11 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
             return RouteVerdict::Passed(Some(format!("errors at the gateway were not observed: {error}")));
         }
     };
+
+    // The earlier requests for the probed path may be only those that have found another release to be broken.
+    if release.last_rollback.is_some_and(|time| after(time, BASELINE_SECONDS.cast_signed()) > release.began) {
+        summary.routes.values_mut().for_each(|counts| counts.before.probed_path = Tally::default());
+    }
 
     let suspects = match find_suspects(&summary) {
         Ok(suspects) => suspects,

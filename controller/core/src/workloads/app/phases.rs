@@ -196,12 +196,14 @@ impl Phases<'_> {
         let stopped = spec.stopped_server().filter(|_| !routes.is_empty());
         routes.retain(|_| stopped.is_none());
         let observed_from = self.time(revision.ready_at.as_ref());
+        let with_errors = status.revisions.iter().filter(|it| it.reason.as_deref() == Some(GATEWAY_ERRORS));
         let release = Release {
             namespace: app.namespace(),
             routes: &routes,
             began: self.time(revision.started_at.as_ref()),
             observed_from,
             observed_until: after(observed_from, spec.rollout.observation_seconds.into()),
+            last_rollback: with_errors.filter_map(|it| Some(it.failed_at.as_ref()?.0)).max(),
         };
         match check_routes(&release, now, reads) {
             RouteVerdict::Read(read) => plan.live_reads.push(read),

@@ -69,6 +69,14 @@ impl Rollout<'_> {
         is_rollback.then_some(failure)
     }
 
+    /// Returns when the last rollback because of errors at the gateway began.
+    fn last_rollback_for_errors(&self) -> Option<Timestamp> {
+        let records = self.earlier.iter().filter_map(|set| Record::of(set));
+        let rollbacks = records
+            .filter(|it| matches!(&it.state, State::Restored(failure) if failure.reason == GATEWAY_ERRORS));
+        rollbacks.map(|record| record.began.0).max()
+    }
+
     fn has_finished_long_ago(&self, now: Timestamp) -> bool {
         // With the strategy Recreate, the condition is that of the previous rollout when the ReplicaSet appears.
         let finished = self.progress_since("NewReplicaSetAvailable");
@@ -189,7 +197,9 @@ impl Rollout<'_> {
             return Ok(None);
         };
         let namespace = self.deployment.namespace();
-        let release = Release { namespace, routes: &routes, began, observed_from, observed_until };
+        let last_rollback = self.last_rollback_for_errors();
+        let release =
+            Release { namespace, routes: &routes, began, observed_from, observed_until, last_rollback };
         match check_routes(&release, cx.now, cx.live_reads) {
             RouteVerdict::Read(read) => plan.live_reads.push(read),
             RouteVerdict::Observing(next) => plan.requeue_at(next.min(after(cx.now, OBSERVATION_SECONDS))),

@@ -41,6 +41,15 @@ fn one_client(per_second: (f64, f64), error_share: (f64, f64)) -> Load {
 /// Observes a release through the gateway's log. Probes fail with the probability `probes`; `None`: they are impossible.
 /// Returns the verdict, its time after the release was ready, and the number of probes.
 fn observe(seed: u64, loads: &[Load], probes: Option<f64>) -> (RouteVerdict, u64, u64) {
+    observe_after(None, seed, loads, probes)
+}
+
+fn observe_after(
+    last_rollback: Option<Timestamp>,
+    seed: u64,
+    loads: &[Load],
+    probes: Option<f64>,
+) -> (RouteVerdict, u64, u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut log = ErrorLog::default();
     let mut sent = 0;
@@ -51,6 +60,7 @@ fn observe(seed: u64, loads: &[Load], probes: Option<f64>) -> (RouteVerdict, u64
         began: at(BEGAN),
         observed_from: at(READY),
         observed_until: at(READY + 60),
+        last_rollback,
     };
     let mut due = at(READY);
     for now in 0..READY + 100 {
@@ -159,6 +169,16 @@ fn broken_release_fails_without_probes_if_several_clients_see_it() {
 }
 
 #[test]
+fn second_broken_release_is_not_excused_by_the_probes_of_the_first() {
+    let earlier_probes = Load { is_probed_path: true, ..one_client((0.1, 0.0), (1.0, 1.0)) };
+    let loads = [earlier_probes, one_client((5.0, 5.0), (0.1, 1.0))];
+    let verdict = |rollback| observe_after(Some(rollback), 1, &loads, Some(1.0)).0;
+
+    assert!(matches!(verdict(at(BEGAN - 60)), RouteVerdict::Failed(_)));
+    assert!(matches!(verdict(after(at(BEGAN), -601)), RouteVerdict::Passed(Some(_))));
+}
+
+#[test]
 fn one_client_can_neither_force_nor_prevent_a_rollback() {
     let provokes = one_client((0.0, 100.0), (0.0, 1.0));
     assert_warns(&[users(10.0, (0.02, 0.02)), provokes], Some(0.02), "depends on one client, and only ");
@@ -188,8 +208,14 @@ fn broken_release_with_one_client_is_confirmed_by_probes() {
 #[test]
 fn incomplete_observation_is_extended_and_then_reported() {
     let routes = &[ROUTE.to_owned()];
-    let release =
-        Release { namespace: "a", routes, began: at(0), observed_from: at(10), observed_until: at(70) };
+    let release = Release {
+        namespace: "a",
+        routes,
+        began: at(0),
+        observed_from: at(10),
+        observed_until: at(70),
+        last_rollback: None,
+    };
     let check = |now: u64, result: &LiveReadResult| {
         let read = release.read(ERRORS_RESOURCE, routes, at(now - 1));
         check_routes(&release, at(now), &[(read, result.clone())].into())
