@@ -4,8 +4,17 @@ use api_typed::object::Object as _;
 use api_typed::replication::Record;
 use api_typed::size::human_size;
 use api_typed::storage::claim_key;
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde::{Deserialize, Serialize};
+
+use crate::Finding;
+
+/// Returns whether a finding says that the replica of a claim does not protect it. Its pods can still use it.
+pub fn is_about_replica(finding: &Finding) -> bool {
+    finding.object.kind == PersistentVolumeClaim::KIND
+        && (finding.reason.starts_with("Replica") || finding.reason == "FailoverBlocked")
+}
 
 /// Replicated volume of a claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

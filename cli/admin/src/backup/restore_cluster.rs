@@ -11,6 +11,7 @@ use clap::Args;
 use client::Client;
 use client::params::DeleteOptions;
 use explain_types::Verdict;
+use explain_types::replica::is_about_replica;
 use explain_types::review::Question;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kubectl::client_config::CliSession;
@@ -137,11 +138,16 @@ async fn wait_for_workloads(client: &Client, backup: &Description, deadline: Ins
         // The status of a workload follows the deletion of its pods with a delay.
         tokio::time::sleep(POLL_INTERVAL).await;
         let answer = why::ask(client, &question).await?;
-        let mut findings = answer.summary.iter().flat_map(|summary| &summary.findings);
-        let waiting =
-            findings.find(|it| it.verdict != Verdict::Notice && WORKLOADS.contains(&it.object.kind.as_str()));
+        let findings = answer.summary.iter().flat_map(|summary| &summary.findings);
+        let problems = findings
+            .filter(|it| it.verdict != Verdict::Notice && WORKLOADS.contains(&it.object.kind.as_str()));
+        // The new cluster may have too few hosts for replicas.
+        let (unprotected, waiting): (Vec<_>, Vec<_>) = problems.partition(|it| is_about_replica(it));
 
-        let Some(finding) = waiting else { return Ok(()) };
+        let Some(finding) = waiting.first() else {
+            unprotected.iter().for_each(|it| report!("warning: {} {}", it.object, it.message));
+            return Ok(());
+        };
         if let Some(host) = missing {
             return message(format!(
                 "the data is restored, but pods need a host named {host}; add one or change their workloads, which `orlop why` names, and repeat the command"

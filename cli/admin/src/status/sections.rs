@@ -93,9 +93,7 @@ fn section_of(finding: &explain_types::Finding) -> Option<&'static str> {
 
     match by_kind? {
         "claims" if finding.reason.contains("Backup") => Some("backups"),
-        "claims" if finding.reason.starts_with("Replica") || finding.reason == "FailoverBlocked" => {
-            Some(replicas::KEY)
-        }
+        "claims" if explain_types::replica::is_about_replica(finding) => Some(replicas::KEY),
         "routes" | nodes::KEY if root_reason.starts_with("Certificate") => Some("certificates"),
         nodes::KEY if explain_types::network::REASONS.contains(&finding.reason.as_str()) => {
             Some(network::KEY)
