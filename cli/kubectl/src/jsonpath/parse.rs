@@ -4,13 +4,10 @@ use serde_json::Value;
 
 use super::{Comparison, Operand, PathSegment, TemplateNode};
 
-/// Result of parsing, with the reason why the text is invalid.
-type Parsed<T> = Result<T, String>;
-
 /// Maximum nesting of ranges and filters, because the parser is recursive.
 const MAX_DEPTH: usize = 32;
 
-pub(super) fn template(text: &str) -> Parsed<Vec<TemplateNode>> {
+pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, String> {
     // Ranges without `{end}` so far: their path, and the nodes before them.
     let mut open: Vec<(Vec<PathSegment>, Vec<TemplateNode>)> = Vec::new();
     let mut nodes = Vec::new();
@@ -71,7 +68,7 @@ fn unquoted(text: &str) -> impl Iterator<Item = (usize, char)> {
 }
 
 /// Parses the quoted texts and paths of one action.
-fn action_nodes(inside: &str) -> Parsed<Vec<TemplateNode>> {
+fn action_nodes(inside: &str) -> Result<Vec<TemplateNode>, String> {
     let mut cursor = Cursor::new(inside, 0);
     let mut nodes = Vec::new();
     loop {
@@ -110,14 +107,14 @@ impl<'a> Cursor<'a> {
         self.rest = self.rest.trim_start();
     }
 
-    fn expect_end(&mut self) -> Parsed<()> {
+    fn expect_end(&mut self) -> Result<(), String> {
         self.skip_blanks();
         let rest = self.rest;
         if rest.is_empty() { Ok(()) } else { Err(format!("unrecognized text in action: {rest:?}")) }
     }
 
     /// Parses a path up to a blank or an operator.
-    fn path(&mut self) -> Parsed<Vec<PathSegment>> {
+    fn path(&mut self) -> Result<Vec<PathSegment>, String> {
         self.skip_blanks();
         let mut steps = Vec::new();
         let rooted = self.consume("$") || self.consume("@");
@@ -146,7 +143,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn field(&mut self) -> Parsed<PathSegment> {
+    fn field(&mut self) -> Result<PathSegment, String> {
         let mut name = String::new();
         let mut rest = self.rest.char_indices();
         let mut end = self.rest.len();
@@ -168,7 +165,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn quoted(&mut self) -> Parsed<String> {
+    fn quoted(&mut self) -> Result<String, String> {
         let quote = self.peek().ok_or("unterminated quoted string")?;
         let mut text = String::new();
         let mut rest = self.rest.char_indices().skip(1);
@@ -191,7 +188,7 @@ impl<'a> Cursor<'a> {
         Err("unterminated quoted string".to_owned())
     }
 
-    fn bracket(&mut self) -> Parsed<PathSegment> {
+    fn bracket(&mut self) -> Result<PathSegment, String> {
         if self.rest.starts_with("[?(") {
             return self.filter();
         }
@@ -199,11 +196,11 @@ impl<'a> Cursor<'a> {
         let inside = self.rest.get(1..end).unwrap_or_default();
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
         let parts = split_commas(inside).into_iter().map(|part| subscript(part, self.depth));
-        let mut steps = parts.collect::<Parsed<Vec<PathSegment>>>()?;
+        let mut steps = parts.collect::<Result<Vec<PathSegment>, String>>()?;
         Ok(if steps.len() == 1 { steps.remove(0) } else { PathSegment::Union(steps) })
     }
 
-    fn filter(&mut self) -> Parsed<PathSegment> {
+    fn filter(&mut self) -> Result<PathSegment, String> {
         if self.depth >= MAX_DEPTH {
             return Err("too many nested filters".to_owned());
         }
@@ -231,7 +228,7 @@ impl<'a> Cursor<'a> {
         Ok(PathSegment::Filter(left, Some((comparison, right))))
     }
 
-    fn operand(&mut self) -> Parsed<Operand> {
+    fn operand(&mut self) -> Result<Operand, String> {
         self.skip_blanks();
         match self.peek() {
             Some('"' | '\'') => self.quoted().map(|text| Operand::Literal(Value::String(text))),
@@ -289,7 +286,7 @@ fn split_commas(text: &str) -> Vec<&str> {
 }
 
 /// Parses one part of `[…]`: an index, a slice, a quoted field name or `*`.
-fn subscript(text: &str, depth: usize) -> Parsed<PathSegment> {
+fn subscript(text: &str, depth: usize) -> Result<PathSegment, String> {
     let text = text.trim();
     let invalid = || format!("invalid array index {text}");
     if text == "*" {

@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{ContainerState, Pod};
 use serde_json::json;
 
 use super::live::Live;
-use super::objects::{self, Change, cached_workload, is_prunable};
+use super::objects::{self, cached_workload, is_prunable};
 use super::readiness::Readiness;
 use super::view::{Stage, View};
 use crate::framework::cache::Cache;
@@ -248,7 +248,7 @@ pub(super) fn run<'a>(
     inputs: JobInputs,
     runs: &mut Vec<JobRuns>,
     plan: &mut Plan,
-) -> (Readiness<'a>, Change) {
+) -> (Readiness<'a>, Result<Option<PlannedWrite>, String>) {
     let without_change = |state, message: &str| (Readiness::new(state, message), Ok(None));
     let digest = app::entry_digest(workload.entry);
     let may_start = view.stage == Stage::Progressing && !view.is_rollback;
@@ -318,7 +318,7 @@ pub(super) fn run<'a>(
 }
 
 /// Returns what an unfinished run needs before the next one can start. `None` if its Job is gone.
-fn end_earlier(view: &View, run: &JobRuns) -> Option<Change> {
+fn end_earlier(view: &View, run: &JobRuns) -> Option<Result<Option<PlannedWrite>, String>> {
     match find(view, run) {
         Found::Own(job) if protected(view, std::slice::from_ref(run)).is_empty() => {
             Some(Ok(deletion(view, job)))
@@ -330,7 +330,11 @@ fn end_earlier(view: &View, run: &JobRuns) -> Option<Change> {
 }
 
 /// Returns the state of a stopped Job, and the deletion of its run. The migration of another revision goes on.
-pub(super) fn stop<'a>(view: &View<'a>, workload: &Workload, runs: &[JobRuns]) -> (Readiness<'a>, Change) {
+pub(super) fn stop<'a>(
+    view: &View<'a>,
+    workload: &Workload,
+    runs: &[JobRuns],
+) -> (Readiness<'a>, Result<Option<PlannedWrite>, String>) {
     let digest = app::entry_digest(workload.entry);
     let running = runs.iter().find(|run| {
         run.name == workload.id.name
@@ -369,7 +373,7 @@ fn follow<'a>(
     workload: &Workload,
     run: &JobRuns,
     plan: &mut Plan,
-) -> (Readiness<'a>, Change) {
+) -> (Readiness<'a>, Result<Option<PlannedWrite>, String>) {
     let id = id_of(run);
     let starting = Readiness::new(WorkloadState::Progressing, "is being created");
     let job = match find(view, run) {

@@ -27,10 +27,6 @@ pub(super) const RETRY_SECONDS: i64 = 2;
 /// Length of `status.pruned` from which it is cleared at the next revision.
 const MAX_PRUNED: usize = 1000;
 
-/// The write that an object needs, if any. The error says why it cannot be written now; it is looked at again after
-/// [`RETRY_SECONDS`].
-pub(super) type Change = Result<Option<PlannedWrite>, String>;
-
 /// Returns the objects whose state a reconcile needs.
 pub(super) fn relevant(spec: &AppSpec, status: &AppStatus) -> BTreeSet<ObjectId> {
     listed(spec).chain(status.objects.iter().chain(&status.pruned).cloned()).collect()
@@ -89,7 +85,8 @@ pub(super) fn is_revoked(view: &View, status: &AppStatus, entry: &Value) -> bool
 }
 
 /// Returns what an entry of the target revision needs. Adds the live reads that the write depends on.
-pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Change {
+/// An error says why it cannot be written now; it is looked at again after [`RETRY_SECONDS`].
+pub(super) fn apply(view: &View, entry: &Value, plan: &mut Plan) -> Result<Option<PlannedWrite>, String> {
     let id = ObjectId::of(entry);
     // An empty claim must not take the place of one that was deleted later.
     if id.is_claim() && view.stage != Stage::Progressing {
@@ -213,7 +210,7 @@ fn secret_data(view: &View, name: &str, plan: &mut Plan) -> Result<Value, String
 }
 
 /// Returns what an entry of `spec.secrets` needs, so that it is deleted with the App.
-pub(super) fn adopt_secret(view: &View, name: &str) -> Change {
+pub(super) fn adopt_secret(view: &View, name: &str) -> Result<Option<PlannedWrite>, String> {
     let id = secret_id(name);
     let live = match view.live(&id) {
         Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
