@@ -4,6 +4,7 @@ pub mod container_stream;
 mod cursor;
 mod follower;
 pub mod pod_set;
+pub mod search;
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -14,14 +15,15 @@ use clap::Args;
 use client::Client;
 use client::params::ListParams;
 use futures::StreamExt as _;
-use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use http::Method;
 use http_body_util::BodyExt as _;
+use jiff::Timestamp;
 use serde_json::Value;
 
 use self::container_stream::StreamOptions;
 use self::pod_set::Selection;
+use self::search::{Search, UNSUPPORTED, ago, parse_time};
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::raw_request::query_suffix;
@@ -39,11 +41,13 @@ const MAX_LOG_REQUESTS: usize = 5;
     ("Stream the log of a pod, starting with the last 20 lines", "orlop logs web-7d4b9 -f --tail 20"),
     ("Stream the logs of all pods of a Deployment, through restarts and rollouts", "orlop logs -f deploy/web"),
     ("Show the log of a container before its last restart", "orlop logs web-7d4b9 -c nginx --previous"),
-    ("Show the last hour of one pod of a Deployment", "orlop logs deploy/web --since 1h"),
+    ("Show the last hour of all pods of a Deployment, also of deleted ones", "orlop logs deploy/web --since 1h"),
+    ("Search last night's logs of an App", "orlop logs app/shop --since 12h --until 6h --grep 'panic|timeout'"),
+    ("Show the log of a build", "orlop logs build/web-x7k2p"),
     ("Show the logs of all containers of an application", "orlop logs -l app=web --all-containers --prefix"),
 ]))]
 pub struct LogsArgs {
-    /// Pod name, or TYPE/NAME for one pod of a workload or service (with -f, all its pods); a container name can follow
+    /// Pod name, or TYPE/NAME for one pod of a workload or service (with -f or a search, all its pods), or for an App or a build; a container name can follow
     #[arg(value_name = "POD")]
     words: Vec<String>,
     #[arg(short, long, help = flag_help::CONTAINER)]
@@ -60,7 +64,13 @@ pub struct LogsArgs {
     /// Only logs after this RFC 3339 time, such as 2026-01-31T12:00:00Z
     #[arg(long, value_name = "TIME")]
     since_time: Option<String>,
-    /// Number of recent lines to show; -1 shows all. Default: 10 with --selector, otherwise all
+    /// Search for lines before a time, such as 2026-01-31T12:00:00Z, or older than a duration, such as 5m
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "follow")]
+    until: Option<Timestamp>,
+    /// Search for lines that match this regular expression
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
+    grep: Option<String>,
+    /// Number of recent lines to show, in a search of all pods together; -1 shows all. Default: 10 with --selector and no search, otherwise all
     #[arg(long, allow_negative_numbers = true, value_name = "LINES")]
     tail: Option<i64>,
     /// Maximum number of bytes to return per container. Default: no limit
@@ -104,9 +114,22 @@ struct ContainerLog {
     prefix: String,
 }
 
+/// Reason for a search.
+enum Purpose {
+    /// Nothing else can answer.
+    Required,
+    /// It has more lines than the requests of kubectl, which remain for a server without it.
+    Preferred,
+    /// There is no pod. If it finds no line, the command continues as in kubectl.
+    NoPod,
+}
+
 /// Runs `logs`.
 pub async fn run(arguments: &LogsArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
+    if Box::pin(arguments.search(&session)).await? {
+        return Ok(());
+    }
     if let Some(selection) = arguments.followed_pods(&session).await? {
         let options = StreamOptions {
             since: arguments.since,
@@ -153,6 +176,83 @@ impl LogsArgs {
 
     fn tail_lines(&self) -> Option<u64> {
         self.tail.or(self.selector.is_some().then_some(10)).and_then(|tail| u64::try_from(tail).ok())
+    }
+
+    /// Returns the pods to search and the reason; `None` if the command works as in kubectl.
+    async fn searched_pods(&self, session: &CliSession) -> Result<Option<(Selection, Purpose)>> {
+        let has_filter = self.until.is_some() || self.grep.is_some();
+        let has_range = self.since.is_some() || self.since_time.is_some() || self.all_pods;
+        let purpose =
+            if has_filter { Some(Purpose::Required) } else { has_range.then_some(Purpose::Preferred) };
+        let word = match (&self.selector, self.words.as_slice(), &self.container) {
+            (Some(labels), [], _) => {
+                return Ok(Some(Selection { labels: labels.clone(), ..Selection::default() }).zip(purpose));
+            }
+            (None, [word], _) | (None, [word, _], None) => word,
+            _ => return Ok(None),
+        };
+
+        let (kind, name) = word.split_once('/').unwrap_or(("pods", word));
+        let target = session.target(&session.find(kind).await?, name);
+        let named = Selection::by_name(&target);
+        let object = match session.client.get_object(&target).await {
+            Ok(object) => object,
+            Err(error) if error.is_not_found() && named.is_some() => {
+                return Ok(named.zip(Some(Purpose::NoPod)));
+            }
+            Err(error) => return Err(session.connection_error(error.into())),
+        };
+
+        let purpose = match &named {
+            Some(pods) if pods.pod.is_some() => has_filter.then_some(Purpose::Required),
+            Some(_) => Some(Purpose::Required),
+            None if purpose.is_some() || self.follow => purpose,
+            None => pod_lookup::of(session, &object).await?.is_empty().then_some(Purpose::NoPod),
+        };
+        let Some(purpose) = purpose else { return Ok(None) };
+        Ok(Some((Selection::of(target, &object)?, purpose)))
+    }
+
+    /// Prints the result of a search, if the arguments call for one. Returns whether the command is done.
+    async fn search(&self, session: &CliSession) -> Result<bool> {
+        let Some((pods, purpose)) = self.searched_pods(session).await? else { return Ok(false) };
+        if self.previous || self.limit_bytes.is_some() {
+            return match purpose {
+                Purpose::Required => message("a search has neither --previous nor --limit-bytes; use --tail"),
+                Purpose::Preferred | Purpose::NoPod => Ok(false),
+            };
+        }
+        if self.follow && pods.is_build {
+            return message("the log of a build cannot be followed; remove --follow");
+        }
+
+        let since_time = self.since_time.as_deref().map(str::parse::<Timestamp>).transpose();
+        let since_time = since_time.or_else(|error| message(format!("invalid --since-time: {error}")))?;
+        let has_prefix = self.prefix || (pods.pod.is_none() && !pods.is_build);
+        let search = Search {
+            pods: Selection {
+                tail: self.tail.and_then(|tail| u64::try_from(tail).ok()),
+                max_streams: self.max_log_requests,
+                ignores_errors: self.ignore_errors,
+                ..pods
+            },
+            containers: Vec::from_iter(self.words.get(1).or(self.container.as_ref()).cloned()),
+            since: self.since.map(ago).max(since_time),
+            until: self.until,
+            pattern: self.grep.clone().unwrap_or_default(),
+            follow: self.follow && !matches!(purpose, Purpose::NoPod),
+        };
+
+        let has_colors = pod_set::allows_color();
+        let prefix = |pod: &str, container: &str| {
+            let color = has_colors.then(|| pod_set::color_of(pod));
+            if has_prefix { pod_set::prefix(pod, container, color) } else { String::new() }
+        };
+        match (search.print(session, self.timestamps, &prefix).await?, purpose) {
+            (None, Purpose::Required) => message(UNSUPPORTED),
+            (None, _) | (Some(0), Purpose::NoPod) => Ok(false),
+            (Some(_), _) => Ok(true),
+        }
     }
 
     /// Returns what to follow, if that is a changing set of pods. `--previous` and `--limit-bytes` ask for logs that end.
@@ -277,41 +377,7 @@ impl LogsArgs {
 
 /// Prints the log that a container has written so far.
 pub async fn print_container(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
-    print_selected(session, pod, container, &[], String::new()).await
-}
-
-/// Prints the lines of a log that query parameters select, each after `prefix`.
-pub fn print_selected<'a>(
-    session: &'a CliSession,
-    pod: &'a Value,
-    container: &'a str,
-    query: &'a [(&'a str, String)],
-    prefix: String,
-) -> RunningCommand<'a> {
-    Box::pin(async move {
-        print(session, &ContainerLog { path: selected_path(pod, container, query), prefix }).await
-    })
-}
-
-/// Returns the number of lines that [`print_selected`] would print.
-pub fn count_selected<'a>(
-    session: &'a CliSession,
-    pod: &'a Value,
-    container: &'a str,
-    query: &'a [(&'a str, String)],
-) -> LocalBoxFuture<'a, Result<i64>> {
-    Box::pin(async move {
-        let request = Client::new_request(Method::GET, &selected_path(pod, container, query))?;
-        let body = http_body_util::BodyExt::collect(session.client.stream(request).await?.into_body()).await;
-        let bytes = body.map_err(client::ClientError::Transport)?.to_bytes();
-        Ok(bytes.split_inclusive(|byte| *byte == b'\n').count() as i64)
-    })
-}
-
-fn selected_path(pod: &Value, container: &str, query: &[(&str, String)]) -> String {
-    let mut path = log_path(pod, container);
-    path.extend(query.iter().map(|(key, value)| format!("&{key}={}", url_encoding::encode(value))));
-    path
+    print(session, &ContainerLog { path: log_path(pod, container), prefix: String::new() }).await
 }
 
 /// Prints the log of a container, except its first `printed` bytes, and adds the others to that number. With `follow`,
@@ -382,6 +448,13 @@ async fn print_rest(session: &CliSession, log: &ContainerLog, printed: &mut usiz
         out.write_all(b"\n")?;
     }
     Ok(())
+}
+
+#[test]
+fn search_flags_are_parsed() {
+    let arguments =
+        crate::test_arguments::parse::<LogsArgs>("app/shop --until 1970-01-01T00:00:00Z --grep -x");
+    assert_eq!((arguments.until, arguments.grep.as_deref()), (Some(Timestamp::UNIX_EPOCH), Some("-x")));
 }
 
 #[test]

@@ -39,6 +39,11 @@ pub(super) struct Cursor {
 // === impl Cursor ===
 
 impl Cursor {
+    /// Returns a cursor that has returned all lines up to this time.
+    pub fn after(time: Timestamp) -> Self {
+        Self { returned: Some((time, usize::MAX)), ..Self::default() }
+    }
+
     /// Returns the `sinceTime` for the next request, if a line has been returned.
     pub fn since(&self) -> Option<Timestamp> {
         self.returned.and_then(|(time, _)| Timestamp::from_second(time.as_second()).ok())

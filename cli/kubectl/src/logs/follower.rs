@@ -124,6 +124,11 @@ impl Follower {
         Self { tail: tail.filter(|_| status.is_some()), status, first, unread: first, ..Self::default() }
     }
 
+    /// Returns a follower that shows the lines after this time.
+    pub fn after(status: Option<Instance>, time: Timestamp) -> Self {
+        Self { cursor: Cursor::after(time), ..Self::new(status, None) }
+    }
+
     /// Takes the latest status. If `is_closed`, it is the last one: the pod is gone, or its Job has finished.
     pub fn handle_status(&mut self, status: Option<Instance>, is_closed: bool) {
         if status.is_some() && status != self.status {

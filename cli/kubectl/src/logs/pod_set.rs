@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use api_typed::app::{APP_LABEL, App};
+use api_typed::log_search::BUILD_LABEL;
 use client::ClientError;
 use client::core::object::ObjectRef;
 use client::params::ListParams;
@@ -11,6 +13,8 @@ use client::watch::OwnedRawWatchEvent;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
@@ -23,7 +27,7 @@ use crate::resource_builder::take_items;
 use crate::terminal_text::escape;
 
 /// ANSI codes of the colours of prefixes. Red is left out, because it suggests an error.
-pub const COLORS: [u8; 10] = [32, 33, 34, 35, 36, 92, 93, 94, 95, 96];
+const COLORS: [u8; 10] = [32, 33, 34, 35, 36, 92, 93, 94, 95, 96];
 /// Label of a pod with the name of its Job.
 const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 /// Interval at which a Job is checked for its end.
@@ -34,8 +38,10 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Selection {
     /// Label selector.
     pub labels: String,
-    /// Field selector.
-    pub fields: Option<String>,
+    /// Name of the only pod.
+    pub pod: Option<String>,
+    /// Whether it is the pod of a build, whose log can only be searched.
+    pub is_build: bool,
     /// Job whose end ends the command.
     pub job: Option<ObjectRef>,
     /// Name of the CronJob that has scheduled the pods.
@@ -50,6 +56,10 @@ pub struct Selection {
     pub max_streams: Option<usize>,
     /// Whether to continue with the other containers after an error.
     pub ignores_errors: bool,
+    /// Time of the last line that a search has shown, by pod and container.
+    pub last_times: BTreeMap<(String, String), Timestamp>,
+    /// After a search: the time after which the other existing containers are shown. It replaces `tail`.
+    pub start: Option<Timestamp>,
 }
 
 enum PodEvent {
@@ -75,6 +85,16 @@ struct PodSet<'a> {
     streams: FuturesUnordered<BoxFuture<'a, Result<bool>>>,
 }
 
+/// Returns whether stdout may have colours.
+pub fn allows_color() -> bool {
+    std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+}
+
+/// Returns the colour for a name, which is always the same.
+pub fn color_of(name: &str) -> u8 {
+    COLORS[name.bytes().map(usize::from).sum::<usize>() % COLORS.len()]
+}
+
 /// Prints the logs until the command is interrupted, or the Job has finished.
 pub fn follow<'a>(
     session: &'a CliSession,
@@ -85,8 +105,7 @@ pub fn follow<'a>(
 }
 
 async fn follow_pods(session: &CliSession, selection: &Selection, options: &StreamOptions) -> Result<()> {
-    let has_colors =
-        std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let has_colors = allows_color();
     let pods = BTreeMap::new();
     let streams = FuturesUnordered::new();
     let mut set = PodSet { session, selection, options, has_colors, has_listed: false, pods, streams };
@@ -122,7 +141,8 @@ async fn watch_pods(
     events: mpsc::Sender<PodEvent>,
 ) -> Result<()> {
     let params = ListParams::all().labels(selection.labels.as_str());
-    let params = ListParams { field_selector: selection.fields.clone(), ..params };
+    let field_selector = selection.pod.as_ref().map(|name| format!("metadata.name={name}"));
+    let params = ListParams { field_selector, ..params };
     // A server that is unreachable from the start is an error.
     let first = list(session, &params, &events).await;
     let mut version = Some(first.map_err(|error| session.connection_error(error.into()))?);
@@ -218,8 +238,29 @@ async fn job_finished(session: &CliSession, job: Option<&ObjectRef>) -> Result<(
 // === impl Selection ===
 
 impl Selection {
-    /// Selects the pods of a workload or service.
+    /// Selects the pod of a build.
+    pub fn of_build(name: &str) -> Self {
+        Self { labels: format!("{BUILD_LABEL}={name}"), is_build: true, ..Self::default() }
+    }
+
+    /// Selects a pod, or the pods of an App or a build. The name is enough for these, so they may have been deleted.
+    pub fn by_name(target: &ObjectRef) -> Option<Self> {
+        let resource = &target.resource;
+        let name = target.key.name.to_string();
+        if resource.is::<Pod>() {
+            Some(Self { pod: Some(name), ..Self::default() })
+        } else if resource.is::<App>() {
+            Some(Self { labels: format!("{APP_LABEL}={name}"), ..Self::default() })
+        } else {
+            (resource.group == "orlop.dev" && resource.plural == "builds").then(|| Self::of_build(&name))
+        }
+    }
+
+    /// Selects the pods of an object.
     pub fn of(target: ObjectRef, object: &Value) -> Result<Self> {
+        if let Some(selection) = Self::by_name(&target) {
+            return Ok(selection);
+        }
         let kind = text_at(object, "/kind");
         if kind == "CronJob" {
             let cron_job = Some(text_at(object, "/metadata/name").to_owned());
@@ -227,6 +268,13 @@ impl Selection {
         }
         let labels = pod_lookup::required_selector(object)?;
         Ok(Self { labels, job: (kind == "Job").then_some(target), ..Self::default() })
+    }
+
+    /// Like [`Self::includes`], for a pod of which only the name is known.
+    pub(super) fn includes_name(&self, pod: &str) -> bool {
+        let Some(cron_job) = &self.cron_job else { return true };
+        let rest = pod.strip_prefix(&format!("{cron_job}-"));
+        rest.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
     }
 
     /// Whether a pod with matching labels is followed. The Jobs of a CronJob are named `CRONJOB-MINUTES`.
@@ -294,6 +342,12 @@ impl PodSet<'_> {
         names.retain(|name| !followed.containers.contains_key(name));
         for container in names {
             let initial = Instance::of(pod, &container).filter(|_| !self.has_listed);
+            let key = (text_at(pod, "/metadata/name").to_owned(), container.clone());
+            let shown = selection.last_times.get(&key).copied().or(selection.start);
+            let follower = match shown.filter(|_| !self.has_listed) {
+                Some(time) => Follower::after(initial, time),
+                None => Follower::new(initial, selection.tail),
+            };
             let (sender, status) = watch::channel(None);
             let color = self.has_colors.then_some(followed.color);
             let stream = ContainerStream {
@@ -303,7 +357,7 @@ impl PodSet<'_> {
                 uid: uid.to_owned(),
                 container: container.clone(),
                 prefix: prefix(text_at(pod, "/metadata/name"), &container, color),
-                follower: Follower::new(initial, selection.tail),
+                follower,
             };
             self.streams.push(stream.run(status).boxed());
             followed.containers.insert(container, sender);
@@ -332,7 +386,7 @@ pub(super) fn check_stream_limit(streams: usize, limit: usize) -> Result<()> {
     ))
 }
 
-fn prefix(pod: &str, container: &str, color: Option<u8>) -> String {
+pub(super) fn prefix(pod: &str, container: &str, color: Option<u8>) -> String {
     let name = escape(&format!("[pod/{pod}/{container}]")).into_owned();
     match color {
         Some(color) => format!("\x1b[{color}m{name}\x1b[0m "),
@@ -356,6 +410,7 @@ mod tests {
     fn cron_job_includes_only_the_pods_of_its_jobs() {
         let selection = Selection { cron_job: Some("mail".to_owned()), ..Selection::default() };
         for (job, expected) in [("mail-29000000", true), ("mail-eu-29000000", false), ("mail-eu", false)] {
+            assert_eq!(selection.includes_name(&format!("{job}-x7k2p")), expected, "{job}");
             assert_eq!(
                 selection.includes(&json!({"metadata": {"labels": {JOB_NAME: job}}})),
                 expected,

@@ -36,6 +36,12 @@ fn read(follower: &mut Follower, previous: &str, current: &[u8], outcome: Outcom
 }
 
 #[test]
+fn lines_of_a_search_are_not_repeated() {
+    let mut follower = Follower::after(status(1, true), "2026-01-01T00:00:00.2Z".parse().unwrap());
+    assert_eq!(read(&mut follower, "@1 a\n@2 b\n@2 c\n@3 d\n", &log("@4 e\n"), Outcome::Ended), "d,e,");
+}
+
+#[test]
 fn lines_are_printed_once_wherever_a_response_ends() {
     let all = log("@1 a\n@2 a\n@2 a\n@2 \n@3 last");
     for outcome in [Outcome::Ended, Outcome::Failed] {
