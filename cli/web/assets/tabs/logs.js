@@ -1,21 +1,24 @@
-// Tab with the logs of all pods of an object.
+// Tab with the logs of all pods of an object, also of ended ones. With ?build=NAME, it has the log of that build.
 
 import { Gaps } from "/components/basics.js";
 import { Filter } from "/components/lists.js";
 import { connection, openStream } from "/connection.js";
 import { count, number } from "/format.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "/html.js";
-import { usePaging } from "/route.js";
+import { route, setQuery, usePaging } from "/route.js";
 
-/** Number of lines that are kept and searched, and of those that are drawn. */
-const [KEPT, DRAWN] = [10_000, 500];
-const TIME = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
+/** Number of lines that are kept, and of those that are drawn. */
+const [KEPT, DRAWN] = [10_000, 1000];
+const TIME = new Intl.DateTimeFormat("en", { dateStyle: "short", timeStyle: "medium", hourCycle: "h23" });
+/** Pause in milliseconds before a search starts, so that not each key starts one. */
+const TYPING_PAUSE = 250;
 
-function useLogs(id, attempt) {
+function useLogs(params, attempt) {
   const [state, setState] = useState({ lines: [] });
   useEffect(() => {
     let [lines, lastKey] = [[], 0];
-    return openStream("logs", { object: id }, ({ data = [], error, code, end }) => {
+    let stream;
+    const receive = ({ data = [], error, code, end }) => {
       const latest = lines.at(-1)?.time ?? 0;
       const added = data.map(({ time, warning, ...line }) => ({
         text: warning,
@@ -31,8 +34,13 @@ function useLogs(id, attempt) {
               .sort((a, b) => a.time - b.time)
               .slice(-KEPT);
       setState({ lines, error, isLive: !error && !end, end });
-    }).close;
-  }, [connection.use().epoch, attempt]);
+    };
+    const timer = setTimeout(() => (stream = openStream("logs", params, receive)), TYPING_PAUSE);
+    return () => {
+      clearTimeout(timer);
+      stream?.close();
+    };
+  }, [connection.use().epoch, attempt, JSON.stringify(params)]);
   return state;
 }
 
@@ -42,39 +50,75 @@ function drawLine({ key, time, pod, container, text }, owner, search) {
   const source = pod === owner ? container : `${pod.replace(/.*-/, "")}/${container}`;
   return html`
     <div key=${key}>
-      <time>${TIME.format(time)}</time>
+      <time>${time > 0 && TIME.format(time)}</time>
       <span class="source cut" title="${pod}/${container}">${source}</span>
       <span>${parts.map((part, index) => html`<${index % 2 ? "mark" : "span"}>${part}<//>`)}</span>
     </div>
   `;
 }
 
-export function Logs({ id }) {
+/** Returns the names of the containers of an App. Those of a Compose project are named after their services. */
+function services(app) {
+  const containers = (app?.spec?.objects ?? []).flatMap(
+    ({ spec }) => (spec?.jobTemplate?.spec ?? spec)?.template?.spec?.containers ?? [],
+  );
+  return [...new Set(containers.map(({ name }) => name))].sort();
+}
+
+function Controls({ query, names }) {
+  const set = (name) => (event) => setQuery({ [name]: event.target.value || undefined });
+  const time = (name, label) => html`
+    <label class="row">${label}<input type="datetime-local" value=${query[name] ?? ""} onChange=${set(name)} /></label>
+  `;
+  const toggleRegex = (event) => setQuery({ regex: event.target.checked ? "1" : undefined });
+  return html`
+    <div class="row wrap">
+      <${Filter} label="Search the logs" />
+      <label class="row"><input type="checkbox" checked=${!!query.regex} onChange=${toggleRegex} />Regex</label>
+      ${time("since", "From")} ${time("until", "To")}
+      ${names.length > 1 && !query.build && html`
+        <select aria-label="Service" value=${query.service ?? ""} onChange=${set("service")}>
+          ${["", ...names].map((name) => html`<option key=${name} value=${name}>${name || "All services"}</option>`)}
+        </select>
+      `}
+      ${query.build && html`
+        <button onClick=${() => setQuery({ build: undefined })}>Close the log of build ${query.build}</button>
+      `}
+    </div>
+  `;
+}
+
+export function Logs({ id, data }) {
   const [attempt, setAttempt] = useState(0);
-  const { lines, error, isLive, end } = useLogs(id, attempt);
+  const { query } = route.use();
+  const { filter } = usePaging();
+  const literal = filter.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+  // The fields have the local time of the browser.
+  const [since, until] = [query.since, query.until].map((text) => text && new Date(text).toJSON());
+  const pattern = query.regex ? filter : literal && `(?i)${literal}`;
+  const container = query.build ? undefined : query.service;
+  const params = { object: id, build: query.build, container, since, until, pattern };
+  const { lines, error, isLive, end } = useLogs(params, attempt);
   const { outage } = connection.use();
   useEffect(() => {
     if (error && !outage) setAttempt(attempt + 1);
   }, [outage]);
   // Lines would move away from a reader who has scrolled up.
   const [paused, setPaused] = useState();
-  const { filter } = usePaging();
-  const search = filter && new RegExp(`(${filter.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")})`, "i");
-  const all = (lines.length > 0 && paused) || lines;
-  const matching = search
-    ? all.filter((line) => !line.pod || search.test(line.text) || search.test(`${line.pod}/${line.container}`))
-    : all;
+  useEffect(() => setPaused(), [JSON.stringify(params)]);
+  const search = filter && !query.regex && new RegExp(`(${literal})`, "i");
+  const matching = (lines.length > 0 && paused) || lines;
   const box = useRef();
   useLayoutEffect(() => {
     if (!paused) box.current.scrollTop = box.current.scrollHeight;
   });
   const onScroll = ({ target }) =>
-    setPaused(target.scrollHeight - target.scrollTop - target.clientHeight > 40 ? all : undefined);
+    setPaused(target.scrollHeight - target.scrollTop - target.clientHeight > 40 ? matching : undefined);
   const state = (paused && "Paused") || (isLive && "Following") || (error || end ? "Ended" : "Connecting");
   return html`
     <section aria-label="Logs">
       <div class="heading">
-        <${Filter} label="Search the logs" />
+        <${Controls} query=${query} names=${id.kind === "App" ? services(data?.object) : []} />
         <div class="row">
           <small>
             ${state} · ${matching.length > DRAWN && `last ${number(DRAWN)} of `}
@@ -95,6 +139,7 @@ export function Logs({ id }) {
         onScroll=${onScroll}
       >
         ${matching.slice(-DRAWN).map((line) => drawLine(line, id.name, search))}
+        ${matching.length === 0 && end && html`<p class="muted">No lines found.</p>`}
         ${matching.length === 0 && isLive && html`
           <p class="muted">
             ${filter ? "No line matches yet." : "No output yet. Lines appear here when a container writes them."}

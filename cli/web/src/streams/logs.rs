@@ -1,12 +1,14 @@
-//! Stream of the logs of all pods of an object, through restarts and rollouts as with `orlop logs -f`.
+//! Stream of the logs of all pods of an object: a search in running and ended pods, and then the new lines.
 
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use explain_types::ObjectId;
 use k8s_openapi::api::core::v1::Pod;
 use kubectl::error::{Error, Result, message};
-use kubectl::logs::container_stream::{LogEvent, StreamOptions};
-use kubectl::logs::pod_set::{self, Selection};
+use kubectl::logs::container_stream::LogEvent;
+use kubectl::logs::pod_set::Selection;
+use kubectl::logs::search::{Search, UNSUPPORTED, parse_time};
 use kubectl::resource_builder::ResourceInfo;
 use kubectl::{pod_lookup, terminal_text};
 use regex::Regex;
@@ -14,10 +16,10 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::session::Access;
-use crate::stream::{Stream, while_allowed};
+use crate::stream::{Stream, decode, while_allowed};
 
-/// Number of existing lines of each container.
-const TAIL_LINES: u64 = 500;
+/// Number of existing lines, of all containers together.
+const TAIL_LINES: u64 = 1000;
 /// Maximum number of running containers.
 const MAX_CONTAINERS: usize = 100;
 /// Maximum number of characters of a line.
@@ -30,40 +32,32 @@ static COLORS: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new("\x1b\\[[0-
 
 /// Returns the permissions for the logs of an object; `None` if it has no pods.
 pub fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
-    let access = |verb, subresource| {
-        Access::to_all(verb, &pod_lookup::resource(), &found.target.key.namespace, subresource)
-    };
-    let has_pods = found.api.resource.namespaced && selection(found).is_ok();
-    has_pods.then(|| vec![access("get", "log"), access("list", ""), access("watch", "")])
+    let has_pods = found.api.resource.namespaced && Selection::of(found.target.clone(), &found.value).is_ok();
+    has_pods.then(|| accesses_in(&found.target.key.namespace))
 }
 
+fn accesses_in(namespace: &str) -> Vec<Access> {
+    let access = |verb, subresource| Access::to_all(verb, &pod_lookup::resource(), namespace, subresource);
+    vec![access("get", "log"), access("list", ""), access("watch", "")]
+}
+
+/// Sends the lines of `object`, or of the `build` in its namespace. `container`, `since`, `until` and `pattern` select
+/// lines.
 pub async fn run(stream: &Stream) -> Result<()> {
-    let found = stream.object().await?;
-    let Some(accesses) = accesses(&found) else { return message("this object has no pods") };
-    let tail = Some(TAIL_LINES);
-    let max_streams = Some(MAX_CONTAINERS);
-    let selection = Selection { all_containers: true, tail, max_streams, ..selection(&found)? };
-    let cli = stream.session.cli(&found.target.key.namespace);
+    let id: ObjectId = decode(&stream.params["object"])?;
+    let search = search(stream, &id).await?;
+    let accesses = accesses_in(&id.namespace);
+    let cli = stream.session.cli(&id.namespace);
     let (sink, mut events) = mpsc::channel(BATCH.0);
-    let follow = async move {
-        let start = Instant::now();
-        let sink = Some(sink);
-        let options = StreamOptions {
-            since: None,
-            since_time: None,
-            timestamps: true,
-            skips_verification: false,
-            start,
-            sink,
-        };
-        match pod_set::follow(&cli, &selection, &options).await {
-            // The missing lines have been reported.
-            Err(Error::Exit(_)) => Ok(()),
-            // With all containers selected, the limit is the only error without a request.
-            Err(Error::Message(_)) => {
+    let follow = async {
+        match search.run(&cli, sink).await {
+            Ok(Some(_)) => Ok(()),
+            Ok(None) => message(UNSUPPORTED),
+            Err(Error::Exit(_)) => message("lines are missing; the warnings say which"),
+            Err(Error::Message(text)) if text.contains("--max-log-requests") => {
                 message(format!("more than {MAX_CONTAINERS} containers are running; open one pod"))
             }
-            result => result,
+            Err(error) => Err(error),
         }
     };
     let forward = async {
@@ -80,12 +74,27 @@ pub async fn run(stream: &Stream) -> Result<()> {
     }
 }
 
-fn selection(found: &ResourceInfo) -> Result<Selection> {
-    if found.api.resource.is::<Pod>() {
-        let fields = Some(format!("metadata.name={}", found.target.key.name));
-        return Ok(Selection { fields, ..Selection::default() });
-    }
-    Selection::of(found.target.clone(), &found.value)
+async fn search(stream: &Stream, id: &ObjectId) -> Result<Search> {
+    let given = |name: &str| Some(stream.text(name)).filter(|text| !text.is_empty());
+    let time = |name: &str| given(name).map(parse_time).transpose().or_else(message);
+    let until = time("until")?;
+
+    let pods = match (stream.object().await, given("build")) {
+        (Ok(_), Some(build)) => Selection::of_build(build),
+        (Ok(found), None) => Selection::of(found.target, &found.value)?,
+        (Err(error), _) if error.is_not_found() && id.is::<Pod>() => {
+            Selection { pod: Some(id.name.clone()), ..Selection::default() }
+        }
+        (Err(error), _) => return Err(error),
+    };
+    Ok(Search {
+        containers: Vec::from_iter(given("container").map(str::to_owned)),
+        since: time("since")?,
+        until,
+        pattern: stream.text("pattern").to_owned(),
+        follow: until.is_none() && !pods.is_build,
+        pods: Selection { tail: Some(TAIL_LINES), max_streams: Some(MAX_CONTAINERS), ..pods },
+    })
 }
 
 fn encode(event: LogEvent) -> Value {
