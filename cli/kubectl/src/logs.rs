@@ -192,7 +192,7 @@ impl LogsArgs {
             _ => return Ok(None),
         };
 
-        let (kind, name) = word.split_once('/').unwrap_or(("pods", word));
+        let (kind, name) = word.split_once('/').unwrap_or(("pods", word.as_str()));
         let target = session.target(&session.find(kind).await?, name);
         let named = Selection::by_name(&target);
         let object = match session.client.get_object(&target).await {

@@ -4,7 +4,6 @@ stern showed no lines of ended containers (stern/stern#36), repeated lines when 
 at a rotation (stern/stern#287).
 """
 from apps import support as a
-from security import actors
 
 expected = 'each line once and in order, through a crash, a rotation and a rollout, and none without `pods/log`'
 # The filler is larger than the 10 MiB of one log file.
@@ -64,7 +63,7 @@ def check(t):
 
     # This user may read pods and Apps, but no logs.
     rules = [{'apiGroups': ['', 'orlop.dev'], 'resources': ['pods', 'apps'], 'verbs': ['get', 'list', 'watch']}]
-    t.api('POST', actors.RBAC + '/roles', {'metadata': {'name': 'no-logs'}, 'rules': rules})
+    t.api('POST', '/apis/rbac.authorization.k8s.io/v1/namespaces/NS/roles', {'metadata': {'name': 'no-logs'}, 'rules': rules})
     t.kubectl('create', 'rolebinding', 'no-logs', '--role', 'no-logs', '--user', 'ann')
     t.want(t.until(lambda: 'pods/log' in search(app, '--as', 'ann').text, 10), search(app, '--as', 'ann'))
     done = search(pod, '--as', 'ann')
