@@ -4,6 +4,7 @@ mod lifecycle;
 mod locations;
 mod objects;
 mod one_shots;
+mod provenance;
 mod running;
 mod start_order;
 mod summary;
@@ -26,6 +27,7 @@ pub use self::objects::{
     owning_app,
 };
 pub use self::one_shots::{JobInputs, as_job, has_completed};
+pub use self::provenance::{CHANGED_BY, Commit, PROVENANCE, Provenance};
 pub use self::running::{KeptService, LostRevision, refers_to};
 pub use self::start_order::{Dependency, SpecError, StartCondition, Workload, format_dependencies};
 use crate::custom_resource::impl_custom_resources;
@@ -198,6 +200,15 @@ pub struct Revision {
     /// Value of the App's annotation `kubernetes.io/change-cause`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change_cause: Option<String>,
+    /// Authenticated user who has made it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
+    /// Commit that was deployed. A rollback has that of the revision that it copies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<Commit>,
+    /// Names of the Builds that have run for it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub builds: Vec<String>,
     /// When the rollout began.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,

@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::{Context as _, Result, ensure};
+use api::json::fields::{items, text};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use images::build::{BuildRequest, Outline, ProgressMode, ScannedContext};
 use images::{Repository, lookup};
 use kubectl::report;
 use oci::{Digest, ImageName, Reference};
 use registry_core::Image;
+use serde_json::Value;
 
 use crate::cluster::Target;
 
@@ -122,7 +124,13 @@ impl Builds {
     }
 
     /// Runs the builds that were not found, each as soon as those that it uses have ended. The first failure ends all.
-    pub async fn run(&mut self, target: &Target, images: &[Image], mode: ProgressMode) -> Result<()> {
+    /// Returns the names of their Builds.
+    pub async fn run(
+        &mut self,
+        target: &Target,
+        images: &[Image],
+        mode: ProgressMode,
+    ) -> Result<Vec<String>> {
         for index in 0..self.0.len() {
             if let Some((digest, runnable)) = self.0[index].digest.as_ref().zip(self.runnable(index, images))
             {
@@ -134,6 +142,7 @@ impl Builds {
         let mut waiting: Vec<usize> =
             (0..self.0.len()).filter(|index| self.0[*index].digest.is_none()).collect();
         let has_several = waiting.len() > 1;
+        let mut tags = Vec::new();
         let mut running = FuturesUnordered::new();
         loop {
             waiting.retain(|&index| {
@@ -145,6 +154,7 @@ impl Builds {
                 let label = build.label.clone();
                 let context = context.clone();
                 announce(&label, &context, outline.reads_all_files(), mode);
+                tags.extend(runnable.hashed.first().map(ToString::to_string));
                 running.push(async move {
                     let prefix = has_several.then_some(label.as_str());
                     let built = runnable.run(target, images, &context, mode, prefix).await;
@@ -158,7 +168,7 @@ impl Builds {
         }
 
         ensure!(waiting.is_empty(), "the builds of {} use each other's images", self.pending().join(" and "));
-        Ok(())
+        Ok(build_names(target, &tags).await)
     }
 
     /// Returns a build with the digests of the other builds that it uses, or `None` while one of them is unknown.
@@ -193,6 +203,26 @@ impl Builds {
         hashed.dedup();
         Some(Runnable { request, hashed })
     }
+}
+
+/// Returns the name of the newest Build for each tag. A failure is only a warning, because the images exist.
+async fn build_names(target: &Target, tags: &[String]) -> Vec<String> {
+    if tags.is_empty() {
+        return Vec::new();
+    }
+
+    let path = format!("/apis/{}/namespaces/{}/builds", registry_core::API_VERSION, target.namespace);
+    let list = target.client.get_path::<Value>(&path).await.unwrap_or_else(|error| {
+        report!("warning: cannot list the Builds, so the revision does not name them: {error}");
+        Value::Null
+    });
+    let newest = |tag: &String| {
+        let own =
+            items(&list["items"]).iter().filter(|it| items(&it["spec"]["tags"]).iter().any(|it| it == tag));
+        let build = own.max_by_key(|&it| text(&it["metadata"]["creationTimestamp"]))?;
+        Some(text(&build["metadata"]["name"]).to_owned())
+    };
+    tags.iter().filter_map(newest).collect()
 }
 
 fn announce(label: &str, context: &ScannedContext, reads_all_files: bool, mode: ProgressMode) {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
-use api_typed::app::AppSpec;
+use api_typed::app::{AppSpec, Provenance};
 use command_plan::{Action, Cluster, Object, Step};
 use compose_core::{HashedSecret, Image, PullPolicy, Selected};
 use futures::future::try_join_all;
@@ -27,6 +27,8 @@ pub struct Deployment<'a> {
     pub state: State,
     /// Record that the App gets.
     pub record: Record,
+    /// Commit and Builds that a revision gets.
+    pub provenance: Provenance,
     /// Directory whose files the project may read without a confirmation. Empty for commands that read no files.
     pub directory: String,
     /// What the plan shows besides the objects. `None` for commands that deploy no files.
@@ -89,7 +91,8 @@ impl<'a> Deployment<'a> {
         let target = Target { client: session.client.clone(), name, namespace: session.namespace.clone() };
         let state = target.state().await?;
         let record = Record::of(state.app.as_ref())?;
-        Ok(Self { target, state, record, directory: String::new(), review: None, flags, watcher })
+        let provenance = Provenance::default();
+        Ok(Self { target, state, record, provenance, directory: String::new(), review: None, flags, watcher })
     }
 }
 
@@ -198,7 +201,7 @@ impl Images {
 
     /// Creates the namespace, builds and fetches what is missing, and returns all images by their references.
     pub async fn store(mut self, deployment: &mut Deployment<'_>) -> Result<BTreeMap<String, Image>> {
-        let Deployment { target, state, record, flags, .. } = deployment;
+        let Deployment { target, state, record, provenance, flags, .. } = deployment;
         target.prepare(state).await?;
         let has_missing = !self.pins.pending(&target.namespace).is_empty();
         self.pins.store_missing(target, record, flags).await?;
@@ -207,7 +210,7 @@ impl Images {
             state.images = cluster::list_images(&target.client, &target.namespace).await?;
             self.builds.find(&state.images);
         }
-        self.builds.run(target, &state.images, flags.progress).await?;
+        provenance.builds = self.builds.run(target, &state.images, flags.progress).await?;
         let built = self.builds.results().map(async |(reference, name, _)| {
             anyhow::Ok((reference.clone(), pins::in_cluster(target, record, &name).await?))
         });

@@ -4,9 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use api_typed::app::Commit;
 use compose_model::{Options, Project};
 use explain_types::shell::quote;
 use serde::{Deserialize, Serialize};
+
+/// Maximum number of characters of the subject of a commit.
+const MAX_SUBJECT: usize = 200;
 
 /// Place of a project, and the flags or variables that have selected its files.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -71,6 +75,13 @@ fn remote_name(url: &str) -> String {
     parts[parts.len().saturating_sub(2)..].join("/").to_lowercase()
 }
 
+/// Returns the output of Git, if it is installed and succeeds.
+fn run_git(directory: &Path, arguments: &[&str]) -> Option<String> {
+    // Error ignored: a deployment does not need Git.
+    let output = Command::new("git").current_dir(directory).args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
 // === impl Repository ===
 
 impl Repository {
@@ -79,11 +90,7 @@ impl Repository {
         // Error ignored: without a repository, the names of the services identify the project.
         let directory = directory.canonicalize().ok()?;
         let root = directory.ancestors().find(|it| it.join(".git").exists())?;
-        let git = |arguments: &[&str]| {
-            // Error ignored: as above.
-            let output = Command::new("git").current_dir(root).args(arguments).output().ok()?;
-            output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-        };
+        let git = |arguments: &[&str]| run_git(root, arguments);
 
         // This fails for a directory that is not committed, such as one in a home directory that is a repository.
         let path = relative(&directory, root);
@@ -138,6 +145,18 @@ impl Origin {
             services: project.services.keys().chain(&project.disabled_services).cloned().collect(),
             ..Self::new(Kind::Compose, &project.directory, &project.compose_files, options)
         }
+    }
+
+    /// Returns the commit that is checked out, if Git tracks the project.
+    pub fn commit(&self) -> Option<Commit> {
+        self.repository.as_ref()?;
+        let directory = Path::new(&self.directory);
+        let head = run_git(directory, &["log", "-1", "--no-show-signature", "--format=%H %s"])?;
+        let (id, subject) = head.split_once(' ').unwrap_or((head.as_str(), ""));
+
+        let changes = run_git(directory, &["--no-optional-locks", "status", "--porcelain", "--", "."])?;
+        let subject = subject.chars().take(MAX_SUBJECT).collect();
+        Some(Commit { id: id.to_owned(), subject, is_dirty: !changes.is_empty() })
     }
 
     /// Returns a warning if the App `name` was last deployed from what looks like another project.

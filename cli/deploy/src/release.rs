@@ -4,7 +4,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use api_typed::app::App;
+use api_typed::app::{App, Provenance};
 use explain_types::shell::quote;
 use images::command_error;
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -142,6 +142,7 @@ impl Command<'_> {
             target,
             state,
             record,
+            provenance: Provenance { commit: origin.commit(), ..Provenance::default() },
             directory: source.directory,
             review: Some(review),
             flags,

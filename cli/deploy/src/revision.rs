@@ -1,7 +1,7 @@
 //! Writes the App of a deployment and its Secrets, or lets the server check it.
 
 use anyhow::{Context as _, Result, anyhow};
-use api_typed::app::{App, AppSpec, CHANGE_CAUSE};
+use api_typed::app::{App, AppSpec, CHANGE_CAUSE, PROVENANCE, Provenance};
 use api_typed::object::Object as _;
 use client::ClientError;
 use client::core::object::RestMapping;
@@ -139,7 +139,9 @@ async fn create_secret(target: &Target, secret: &HashedSecret) -> Result<()> {
 async fn send(deployment: &Deployment<'_>, change: &Change, dry_run: bool) -> Result<Value, ClientError> {
     let Deployment { target, state, record, flags, .. } = deployment;
     let mut annotations = vec![(record::ANNOTATION, json!(record).to_string())];
-    if change.spec().is_some() {
+    if let Some(spec) = change.spec() {
+        let provenance = Provenance { digest: spec.digest(), ..deployment.provenance.clone() };
+        annotations.push((PROVENANCE, json!(provenance).to_string()));
         annotations.push((CHANGE_CAUSE, flags.message.clone().unwrap_or_else(default_cause)));
     }
     let params = WriteParams { dry_run, ..WriteParams::default() };

@@ -11,7 +11,7 @@ mod rollback;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::field_error::FieldError;
-use api_typed::app::{APP_LABEL, App, AppSpec, DATA_FROM, ObjectId};
+use api_typed::app::{APP_LABEL, App, AppSpec, CHANGED_BY, DATA_FROM, ObjectId};
 use serde::Deserialize as _;
 
 use self::dry_run::DryRun;
@@ -21,13 +21,33 @@ use crate::authz::{self, AuthzAttributes};
 use crate::cluster_state::orlop_registry::{APPS, GROUP};
 use crate::errors;
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
 
 /// Maximum length of the name of an App, which is the value of a label.
 const MAX_NAME: usize = 63;
 
 fn handles(admission: &Admission<'_>) -> bool {
     admission.attributes.subresource.is_empty() && admission.call.resource.is(GROUP, APPS)
+}
+
+/// Records who changes the `spec`. No client can name another user, except by a restore.
+fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
+    if admission.attributes.operation == AdmissionOperation::Delete || admission.is_restore {
+        return Ok(());
+    }
+
+    let old = admission.attributes.old;
+    let is_changed = new["spec"] != old["spec"];
+    let author = if is_changed {
+        json!(admission.call.user.name)
+    } else {
+        old["metadata"]["annotations"][CHANGED_BY].clone()
+    };
+    if new["metadata"]["annotations"][CHANGED_BY] != author {
+        let metadata = object::object_field_mut(new, "metadata");
+        object::set_or_remove(object::map_field_mut(metadata, "annotations"), CHANGED_BY, author);
+    }
+    Ok(())
 }
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {

@@ -115,23 +115,27 @@ pub(super) async fn show(
 }
 
 fn table(status: &AppStatus, now: Timestamp) -> String {
-    let mut text = String::from("REVISION\tPHASE\tAGE\tCHANGE-CAUSE\tMESSAGE\n");
+    let mut text = String::from("REVISION\tPHASE\tAGE\tAUTHOR\tCOMMIT\tCHANGE-CAUSE\tMESSAGE\n");
     for revision in &status.revisions {
         let Revision { number, phase, .. } = revision;
         let mark = if *number == status.target_revision { " (current)" } else { "" };
         let age =
             revision.started_at.as_ref().map(|time| api::time::human_duration(now.duration_since(time.0)));
-        let [age, cause, outcome] = [age, revision.change_cause.clone(), outcome(revision)].map(cell);
-        text.push_str(&format!("{number}{mark}\t{phase:?}\t{age}\t{cause}\t{outcome}\n"));
+        let commit = revision.commit.as_ref().map(ToString::to_string);
+        let cells = [age, revision.author.clone(), commit, revision.change_cause.clone(), outcome(revision)];
+        text.push_str(&format!("{number}{mark}\t{phase:?}\t{}\n", cells.map(cell).join("\t")));
     }
     tabwriter::align(&text, TabwriterOptions { minimum: 0, padding: 2 })
 }
 
 fn details(revision: &Revision, spec: &AppSpec) -> String {
-    let [cause, outcome] = [revision.change_cause.clone(), outcome(revision)].map(cell);
-    let mut text =
-        format!("Phase:         {:?}\nChange-Cause:  {cause}\nMessage:       {outcome}\n", revision.phase);
-    let lists: [(&str, Vec<String>); 3] = [
+    let commit = revision.commit.as_ref().map(|commit| format!("{commit} {}", commit.subject));
+    let [author, commit, cause, outcome] =
+        [revision.author.clone(), commit, revision.change_cause.clone(), outcome(revision)].map(cell);
+    let mut text = format!("Phase:         {:?}\nAuthor:        {author}\n", revision.phase);
+    text.push_str(&format!("Commit:        {commit}\nChange-Cause:  {cause}\nMessage:       {outcome}\n"));
+    let lists: [(&str, Vec<String>); 4] = [
+        ("Builds", revision.builds.clone()),
         ("Objects", spec.objects.iter().map(|object| ObjectId::of(object).to_string()).collect()),
         ("Images", spec.images.iter().map(|(written, pinned)| format!("{written}: {pinned}")).collect()),
         ("Secrets", spec.secrets.clone()),

@@ -14,7 +14,9 @@ use crate::simulation::{Cluster, Request, SimulationError};
 const MAX_FIELDS: usize = 50;
 
 /// Fields that change with every write, or repeat the others.
-const IGNORED: [&str; 5] = [
+const IGNORED: [&str; 7] = [
+    "metadata.annotations[app.orlop.dev/changed-by]",
+    "metadata.annotations[app.orlop.dev/provenance]",
     "metadata.annotations[app.orlop.dev/last-deployment]",
     "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]",
     "metadata.generation",

@@ -119,10 +119,13 @@ fn history_shows_what_runs_and_what_has_failed() {
     let (app, mut status) = decode(&history(&[("a", "Succeeded"), ("b", "RolledBack")]).0).unwrap();
     (status.revisions[1].reason, status.revisions[1].message) =
         (Some("Crashed".into()), Some("two\nlines".into()));
+    status.revisions[0].author = Some("ann".into());
+    status.revisions[0].commit =
+        Some(api_typed::app::Commit { id: "0123456789".into(), subject: String::new(), is_dirty: true });
     let expected = "\
-REVISION     PHASE       AGE     CHANGE-CAUSE  MESSAGE
-1 (current)  Succeeded   <none>  <none>        <none>
-2            RolledBack  <none>  <none>        Crashed: two lines";
+REVISION     PHASE       AGE     AUTHOR  COMMIT         CHANGE-CAUSE  MESSAGE
+1 (current)  Succeeded   <none>  ann     0123456-dirty  <none>        <none>
+2            RolledBack  <none>  <none>  <none>         <none>        Crashed: two lines";
     assert_eq!(table(&status, Timestamp::UNIX_EPOCH).trim_end(), expected);
     assert!(details(&status.revisions[1], &app.spec).ends_with("Crashed: two lines\nSecrets:\n  b\n"));
 }

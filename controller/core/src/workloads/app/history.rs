@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use api_typed::app::{
-    self, APP_LABEL, App, AppSpec, AppStatus, CHANGE_CAUSE, MAX_REVISIONS, Phase, Revision,
+    self, APP_LABEL, App, AppSpec, AppStatus, CHANGE_CAUSE, CHANGED_BY, MAX_REVISIONS, Phase, Provenance,
+    Revision,
 };
 use api_typed::object::{Object as _, controller_reference};
 use api_typed::pod_failure::FailedPod;
@@ -18,7 +19,7 @@ use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, crea
 
 /// Reason of a failure: an object cannot be written.
 pub(super) const APPLY_FAILED: &str = "ApplyFailed";
-/// Maximum number of characters of a change cause in the status.
+/// Maximum number of characters of a change cause or an author in the status.
 const MAX_CHANGE_CAUSE: usize = 1024;
 
 /// Why a revision, or the rollback from it, has failed.
@@ -65,13 +66,18 @@ pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) 
     }
     // The ControllerRevisions of a deleted App with the same name can still exist.
     let suffix: String = app::digest(&json!([app.uid(), digest])).chars().take(10).collect();
+    let text =
+        |name: &str| app.annotation(name).map(|it| it.chars().take(MAX_CHANGE_CAUSE).collect::<String>());
+    let provenance = Provenance::of(app, &digest).unwrap_or_default();
+    let copied = app.spec.rollback_to.and_then(|number| status.revision(number)?.commit.clone());
     status.revisions.push(Revision {
         number,
         name: format!("{}-{number}-{suffix}", app.name()),
         digest,
-        change_cause: app
-            .annotation(CHANGE_CAUSE)
-            .map(|cause| cause.chars().take(MAX_CHANGE_CAUSE).collect()),
+        change_cause: text(CHANGE_CAUSE),
+        author: text(CHANGED_BY),
+        commit: provenance.commit.or(copied),
+        builds: provenance.builds,
         started_at: Some(to_api_time(now)),
         ..Revision::default()
     });
@@ -130,9 +136,19 @@ pub(super) fn fail(cache: &Cache, app: &App, status: &mut AppStatus, mut failure
 /// Continues the rollout of the last revision, whose failure is over. Its deadlines and its crashes count from `now`.
 pub(super) fn resume(status: &mut AppStatus, now: Timestamp) {
     let Some(last) = set_phase(status, Phase::Progressing) else { return };
-    let Revision { number, name, digest, change_cause, .. } = std::mem::take(last);
+    let Revision { number, name, digest, change_cause, author, commit, builds, .. } = std::mem::take(last);
     let started_at = Some(to_api_time(now));
-    *last = Revision { number, name, digest, change_cause, started_at, ..Revision::default() };
+    *last = Revision {
+        number,
+        name,
+        digest,
+        change_cause,
+        author,
+        commit,
+        builds,
+        started_at,
+        ..Revision::default()
+    };
 }
 
 /// Returns the content of the target revision, or why it is unknown.
