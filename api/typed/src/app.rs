@@ -10,6 +10,7 @@ mod start_order;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod urls;
 
 use std::collections::BTreeMap;
 
@@ -30,6 +31,7 @@ pub use self::one_shots::{JobInputs, as_job, has_completed};
 pub use self::provenance::{CHANGED_BY, Commit, PROVENANCE, Provenance};
 pub use self::running::{KeptService, LostRevision, refers_to};
 pub use self::start_order::{Dependency, SpecError, StartCondition, Workload, format_dependencies};
+pub use self::urls::{Url, urls};
 use crate::custom_resource::impl_custom_resources;
 use crate::pod_failure::FailedPod;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api_typed::app::{App, AppSpec, Phase};
+use api_typed::app::{App, AppSpec};
 use api_typed::object::{Object as _, ObjectKey, TypedObject};
 use client::core::object::ObjectRef;
 use client::params::ListParams;
@@ -11,8 +11,7 @@ use client::{Client, ClientError};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kubectl::rollout::stored_revisions;
-pub use kubectl::rollout::unless_forbidden;
+pub use kubectl::rollout::{running_spec, unless_forbidden};
 use registry_core::Image;
 
 use crate::pod_security::{self, PodSecurity};
@@ -63,19 +62,6 @@ pub async fn list_images(client: &Client, namespace: &str) -> Result<Vec<Image>>
         }
         listed => listed,
     }
-}
-
-/// Returns the content that the objects of an App have or get. After an automatic rollback, that is not its `spec`.
-/// `None` if its ControllerRevision was deleted or changed.
-pub async fn running_spec(client: &Client, app: &App) -> Result<Option<AppSpec>, ClientError> {
-    let status = app.status.as_ref().filter(|it| Some(it.observed_generation) >= app.metadata.generation);
-    let Some(status) = status.filter(|status| status.phase.is_some_and(Phase::has_failed)) else {
-        return Ok(Some(app.spec.clone()));
-    };
-
-    let stored = stored_revisions(client, app).await?;
-    // Error ignored: it is what `None` stands for.
-    Ok(app.target_spec(status, &|name| stored.iter().find(|it| it.name() == name)).ok())
 }
 
 // === impl State ===

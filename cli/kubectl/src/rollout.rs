@@ -9,7 +9,7 @@ use explain_types::render::render;
 use explain_types::review::Question;
 use serde_json::{Value, json};
 
-pub use self::app::current::{current, stored_revisions, unless_forbidden};
+pub use self::app::current::{current, running_spec, stored_revisions, unless_forbidden};
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::print_flags::{self, ObjectPrinter, PrintArgs};

@@ -2,6 +2,7 @@
 
 mod data;
 mod fields;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use command_plan::{Action, Impact, Object, Plan, Step};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::Value;
 
+pub use self::summary::summary;
 use crate::change::Change;
 
 /// What a deployment is compared with.

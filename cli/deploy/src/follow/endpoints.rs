@@ -1,13 +1,11 @@
 //! Prints the URLs of an App when they answer, and its published ports when they have an address.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use acme_core::source::CONDITION;
 use anyhow::{Context as _, Result, bail, ensure};
-use api::json::fields::items;
-use api_typed::app::{AppSpec, ObjectId};
+use api_typed::app::{AppSpec, ObjectId, Url, urls};
 use api_typed::load_balancer;
 use api_typed::object::Object as _;
 use futures::future::join_all;
@@ -17,7 +15,7 @@ use kubectl::client_config::text_at;
 use kubectl::report;
 use serde_json::Value;
 
-use super::probe::{self, Url};
+use super::probe;
 use crate::cluster::Target;
 use crate::flags::RolloutArgs;
 use crate::output::{print_result, progress};
@@ -38,31 +36,17 @@ enum Endpoint {
 
 /// Returns the endpoints of a revision, with one URL for each host: that of its shortest path.
 fn endpoints(spec: &AppSpec) -> Vec<Endpoint> {
-    let mut hosts = BTreeMap::<String, (String, Url)>::new();
+    let mut ingresses = Vec::new();
     let mut services = Vec::new();
     for object in &spec.objects {
         let id = ObjectId::of(object);
-        let spec = &object["spec"];
-        if id.is("", "Service") && spec["type"] == "LoadBalancer" {
+        if id.is("", "Service") && object["spec"]["type"] == "LoadBalancer" {
             services.push(Endpoint::LoadBalancer(id.name));
         } else if id.is("networking.k8s.io", "Ingress") {
-            let secured: Vec<&Value> =
-                items(&spec["tls"]).iter().flat_map(|tls| items(&tls["hosts"])).collect();
-            for rule in items(&spec["rules"]) {
-                let Some(host) = rule["host"].as_str() else { continue };
-                let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
-                let has_tls = secured.iter().any(|&name| *name == host || *name == wildcard);
-                let paths =
-                    items(&rule["http"]["paths"]).iter().map(|path| path["path"].as_str().unwrap_or("/"));
-                let path = paths.min_by_key(|path| path.len());
-                let url = Url { has_tls, host: host.to_owned(), path: path.unwrap_or("/").to_owned() };
-                if hosts.get(host).is_none_or(|(_, known)| url.path.len() < known.path.len()) {
-                    hosts.insert(host.to_owned(), (id.name.clone(), url));
-                }
-            }
+            ingresses.push(object);
         }
     }
-    hosts.into_values().map(|(ingress, url)| Endpoint::Host(ingress, url)).chain(services).collect()
+    urls(&ingresses).into_iter().map(|(ingress, url)| Endpoint::Host(ingress, url)).chain(services).collect()
 }
 
 /// Prints each endpoint as soon as it is reachable. Returns whether all were within `--url-timeout`.

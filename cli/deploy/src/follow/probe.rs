@@ -3,11 +3,11 @@
 //! Its name may still lead to another server, whose answer says nothing about the App. So DNS decides only if this host
 //! cannot connect to these addresses, as behind NAT.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use api_typed::app::Url;
 use gateway_core::message::Failure;
 use reqwest::StatusCode;
 
@@ -17,17 +17,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
 /// Time for which the result waits for DNS, and for which only the gateway's addresses are tried.
 const HEAD_START: Duration = Duration::from_millis(400);
-
-/// URL of an Ingress.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Url {
-    /// Whether the scheme is `https`.
-    pub has_tls: bool,
-    /// Hostname.
-    pub host: String,
-    /// Path, with its first slash.
-    pub path: String,
-}
 
 /// Why a URL does not work.
 #[derive(Debug)]
@@ -159,22 +148,6 @@ async fn request(url: &Url, address: Option<SocketAddr>, verifies: bool) -> Resu
         }
     }
     if status.is_server_error() { Err(Problem::Broken(format!("the response is {status}"))) } else { Ok(()) }
-}
-
-// === impl Url ===
-
-impl Url {
-    /// Returns whether it stands for many URLs, by a wildcard or a regular expression.
-    pub fn is_pattern(&self) -> bool {
-        self.host.starts_with('*') || self.path.contains(['*', '(', '[', '$', '^', '?'])
-    }
-}
-
-impl fmt::Display for Url {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = if self.path == "/" { "" } else { &self.path };
-        write!(f, "{}://{}{path}", if self.has_tls { "https" } else { "http" }, self.host)
-    }
 }
 
 #[cfg(test)]
