@@ -8,9 +8,12 @@ export const number = (value) =>
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const cores = (value) => (value < 1 ? `${number(value * 1000)}m` : count(value, "core"));
 export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+export const isApp = ({ group, kind }) => group === "orlop.dev" && kind === "App";
 /** A custom kind is named with its group, since it can have the name of a built-in one. */
 export const objectName = ({ group, kind, name }) =>
-  `${kind.toLowerCase()}${group?.includes(".") && !group.endsWith(".k8s.io") ? `.${group}` : ""}/${name}`;
+  isApp({ group, kind })
+    ? `app/${name}`
+    : `${kind.toLowerCase()}${group?.includes(".") && !group.endsWith(".k8s.io") ? `.${group}` : ""}/${name}`;
 export const objectKey = (id) => `${id.namespace}/${id.kind}/${id.name}`;
 
 export function bytes(value) {

@@ -10,9 +10,12 @@ export { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "
 const INVISIBLE = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g;
 export const visible = (child) => (typeof child === "string" ? child.replace(INVISIBLE, "\ufffd") : child);
 
+/** Start of the address of a view, or of an App. */
+const LINK = /^(#\/|https?:\/\/[a-z0-9.-]+(\/|$))/;
+
 export const html = htm.bind((type, props, ...children) => {
   // Preact would keep a javascript: URL (CVE-2022-31035).
-  if (props?.href && !props.href.startsWith("#/")) throw new Error("links must stay within the page");
+  if (props?.href && !LINK.test(props.href)) throw new Error("links must lead to a view or to a website");
   return h(type, props, ...children.map(visible));
 });
 

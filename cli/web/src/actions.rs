@@ -22,6 +22,7 @@ mod delete;
 mod drain;
 mod edit;
 pub mod fix;
+mod release;
 mod restart;
 pub mod rollback;
 mod scale;
@@ -62,6 +63,8 @@ struct Prepared {
     command: String,
     writes: Vec<WriteRequest>,
     risks: Vec<Risk>,
+    /// Plan of a revision of an App, in terms of its services.
+    summary: Vec<String>,
     /// Evictions that follow the writes.
     drain: Option<drain::Drain>,
 }
@@ -81,7 +84,7 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
 
     // The first preparation only names the objects. The requests must not be older than the states that guard them.
     let before = writes::desired_states(&session, &(action.prepare)(stream).await?.writes).await?;
-    let Prepared { command, writes, risks, drain } = (action.prepare)(stream).await?;
+    let Prepared { command, writes, risks, summary, drain } = (action.prepare)(stream).await?;
 
     // Try the writes as dry runs.
     let mut objects = Vec::new();
@@ -107,8 +110,7 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     // Show the preview, and wait for the user to confirm it.
     let command = with_flags(&command, &session.flags);
     let evicted = drain.as_ref().map(|drain| &drain.pods);
-    let preview =
-        json!({"command": command, "risks": risks, "plan": plan, "objects": objects, "evicted": evicted});
+    let preview = json!({"command": command, "risks": risks, "plan": plan, "objects": objects, "evicted": evicted, "summary": summary});
     stream.output.send(&json!({"preview": preview})).await;
     if stream.input.recv().await != Some(json!("confirm")) {
         return message("nothing was changed");

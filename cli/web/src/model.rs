@@ -79,10 +79,12 @@ impl Model {
         let marks = Marks::new(observation);
         let pods = pods::all(observation, &marks);
         let known_pods = pods.as_deref().unwrap_or_default();
+        let applications = applications::all(observation, &marks, known_pods);
+        let apps = apps::all(observation, &marks, &applications);
         Self {
-            overview: overview::Overview::of(observation, &report),
-            applications: applications::all(observation, &marks, known_pods),
-            apps: apps::all(observation, &marks),
+            overview: overview::Overview::of(observation, &report, apps.as_deref().unwrap_or(&[])),
+            applications,
+            apps,
             application_gaps: applications::gaps(observation),
             pod_gaps: pods::gaps(observation),
             nodes: nodes::all(observation, &marks, known_pods),

@@ -12,6 +12,7 @@ mod kinds;
 mod logs;
 mod measurements;
 mod object;
+mod releases;
 mod revisions;
 mod table;
 mod terminal;
@@ -41,7 +42,9 @@ pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
         "object" => stream.follow(|| object::read(&stream)).await,
         "offers" => stream.follow(|| object::offers(&stream)).await,
         "overview" => cluster::follow(&stream, cluster::overview).await,
+        "podMemory" => measurements::pod_memory(&stream).await,
         "pods" => cluster::follow(&stream, cluster::pods).await,
+        "releases" => stream.follow(|| releases::read(&stream)).await,
         "revisions" => stream.follow(|| revisions::read(&stream)).await,
         "search" => cluster::follow(&stream, cluster::search).await,
         "secretValue" => stream.follow(|| object::secret_value(&stream)).await,

@@ -16,6 +16,8 @@ const CONTROLLER_DELAY: SignedDuration = SignedDuration::from_secs(90);
 pub const SUCCEEDED: &str = "Succeeded";
 /// Reason of the finding about a failed revision. It identifies an alert, so it stays the same during the rollback.
 pub const REVISION_FAILED: &str = "RevisionFailed";
+/// Start of the evidence about what a failed revision has changed.
+pub const CHANGED_SINCE: &str = "changed since revision";
 
 /// Returns the state of the last revision, without a look at the objects. A failed one is broken also after its rollback:
 /// what its owner has asked for does not run.

@@ -180,7 +180,7 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
   if (error) return html`<${Note} health="problem">${capitalized(error)}<//>`;
   if (isConfirmed) return html`<${Loading}>${progress ?? "Applying…"}<//>`;
   if (!preview) return html`<${Loading}>Trying it on a copy of the cluster…<//>`;
-  const { plan, objects, risks, command, evicted } = preview;
+  const { plan, objects, risks, command, evicted, summary } = preview;
   const unplanned = ({ object, method, isTried }) => {
     const trial = isTried ? "passed a dry run" : "not tried, because it needs an earlier change";
     return {
@@ -194,7 +194,11 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
     ${risks.map((risk) => RISKS[risk]).map(({ health, text }) => health && html`
       <${Note} health=${health}><strong>${text}</strong><//>
     `)}
-    <${Plan} plan=${{ ...plan, changes }} hasRisk=${risks.some((risk) => RISKS[risk].health)} />
+    ${summary.length > 0 && html`<ul class="card rows">${summary.map((line) => html`<li>${line}</li>`)}</ul>`}
+    <${Plan}
+      plan=${{ ...plan, changes: summary.length > 0 ? [] : changes }}
+      hasRisk=${risks.some((risk) => RISKS[risk].health)}
+    />
     ${evicted && html`
       <details>
         <summary>Cordons the node and evicts ${count(evicted.length, "pod")}</summary>

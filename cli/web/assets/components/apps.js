@@ -1,51 +1,44 @@
-// Apps of `orlop deploy`: their phases, revisions and objects.
+// Apps of `orlop deploy`: their addresses, and the list of all.
 
-import { Age, Gaps, Mark, ObjectLink, Section } from "/components/basics.js";
-import { Table } from "/components/lists.js";
+import { Gaps, Mark, ObjectLink, Section } from "/components/basics.js";
 import { useNamespace, useStream } from "/connection.js";
-import { objectKey, objectName } from "/format.js";
+import { capitalized, count, objectKey } from "/format.js";
 import { html } from "/html.js";
 import { listAddress, usePaging } from "/route.js";
 
-/** Number of objects that the list shows of each App. */
-const SHOWN_OBJECTS = 6;
+/** Number of addresses that the list shows of each App. */
+const SHOWN_ADDRESSES = 3;
 
-const chip = ({ id, health }) => html`
-  <${ObjectLink} key=${objectKey(id)} id=${id}>${health && html`<${Mark} health=${health} />`}${objectName(id)}<//>
+/** Links to websites, which learn nothing about this page. */
+export const Addresses = ({ urls }) => html`
+  <p class="chips addresses">
+    ${urls.map((url) => html`
+      <a key=${url} href=${url} target="_blank" rel="noopener noreferrer">${url}<span aria-hidden="true">↗</span></a>
+    `)}
+  </p>
 `;
 
-/** Table of the Apps, or nothing if there are none. With `object`, only that App, with all its objects. */
-export function AppTable({ object }) {
-  const namespace = useNamespace(object);
-  const { filter } = usePaging();
-  const { data, error } = useStream("apps", { namespace, object, filter: object ? "" : filter });
-  if (error) return html`<${Gaps} gaps=${[error]} />`;
+/** List of the Apps, or nothing if there are none. With `isBrief`, the view itself says if they cannot be read. */
+export function AppList({ isBrief }) {
+  const namespace = useNamespace();
+  const { data, error } = useStream("apps", { namespace, filter: usePaging().filter });
+  if (error) return !isBrief && html`<${Gaps} gaps=${[error]} />`;
   if (!data?.total) return null;
-  const hasNamespace = !namespace && !object;
-  const row = ({ id, health, message, detail, revision, objects, created }) => {
-    const shown = object ? objects : objects.slice(0, SHOWN_OBJECTS);
-    const omitted = objects.length - shown.length;
-    return html`
-      <tr key=${objectKey(id)}>
-        <td>
-          <span class="row"><${Mark} health=${health} /><${ObjectLink} id=${id}>${id.name}<//></span>
-          ${message && !object && html`<small class="reason tinted ${health}">${message}</small>`}
-        </td>
-        ${hasNamespace && html`<td>${id.namespace}</td>`}
-        <td>${detail}</td>
-        <td>${revision ?? "–"}</td>
-        <td class="long">
-          <p class="chips">${shown.map(chip)}${omitted > 0 && html`<${ObjectLink} id=${id}>${omitted} more<//>`}</p>
-        </td>
-        <td><${Age} time=${created} /></td>
-      </tr>
-    `;
-  };
-  const columns = ["Name", hasNamespace && "Namespace", "Phase", "Revision", "Objects", "Age"];
-  return html`
-    <${Section} title=${object ? "Revision" : "Apps"}>
-      <${Table} columns=${columns}>${data.items.map(row)}<//>
-      ${data.total > data.items.length && html`<a href=${listAddress(data.items[0].id)}>All ${data.total} Apps</a>`}
-    <//>
+  const row = ({ id, health, message, revision, addresses, services }) => html`
+    <li class="app-row" key=${objectKey(id)}>
+      <div>
+        <span class="row">
+          <${Mark} health=${health} />
+          <${ObjectLink} id=${id}>${id.name}<//>
+          ${id.namespace !== id.name && html`<small>${id.namespace}</small>`}
+        </span>
+        <small class=${message ? `tinted ${health}` : ""}>
+          ${capitalized(message) || `Release ${revision ?? "pending"} · ${count(services.length, "service")}`}
+        </small>
+      </div>
+      <${Addresses} urls=${addresses.slice(0, SHOWN_ADDRESSES)} />
+    </li>
   `;
+  const all = data.total > data.items.length && html`<a href=${listAddress(data.items[0].id)}>All ${data.total} Apps</a>`;
+  return html`<${Section} title="Apps" aside=${all}><ul class="card rows">${data.items.map(row)}</ul><//>`;
 }

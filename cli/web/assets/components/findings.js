@@ -1,8 +1,9 @@
 // Findings and fixes of `orlop why`.
 
 import { ActionButton } from "/components/actions.js";
-import { Code, HEALTH, Mark, ObjectLink } from "/components/basics.js";
+import { Code, Gaps, HEALTH, Loaded, Mark, ObjectLink } from "/components/basics.js";
 import { RISKS } from "/components/plan.js";
+import { useStream } from "/connection.js";
 import { capitalized, count } from "/format.js";
 import { html } from "/html.js";
 
@@ -11,6 +12,18 @@ const CONFIDENCE = {
   Observed: "Matches an observation",
   Guess: "A guess",
 };
+
+/** Answer of `orlop why` about an object, with its fixes. */
+export function Why({ id }) {
+  const show = ({ findings, fixes, gaps }) => html`
+    <section class="card why" aria-label="Why">
+      ${findings.map((finding) => html`<${Finding} finding=${finding} />`)}
+      <${Fixes} fixes=${fixes} question=${{ object: id }} />
+    </section>
+    <${Gaps} gaps=${gaps} />
+  `;
+  return html`<${Loaded} stream=${useStream("why", { object: id })} show=${show} />`;
+}
 
 /** A finding with its evidence and the tree of its causes. */
 export function Finding({ finding, isCause, children }) {
@@ -27,7 +40,7 @@ export function Finding({ finding, isCause, children }) {
         ${(field || evidence) && html`
           <ul class="evidence">
             ${field && html`<li><code>${field}</code></li>`}
-            ${evidence?.map((line) => html`<li>${line}</li>`)}
+            ${evidence?.map((line) => html`<li>${line.startsWith("log: ") ? html`<code>${line}</code>` : line}</li>`)}
           </ul>
         `}
         ${children}

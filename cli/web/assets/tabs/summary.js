@@ -1,9 +1,8 @@
 // Tab with the answer of `orlop why`, the application around an object, its pods and its main fields.
 
-import { AppTable } from "/components/apps.js";
 import { Age, Code, Gaps, Loaded, ObjectLink, Section } from "/components/basics.js";
 import { Diagram } from "/components/diagram.js";
-import { Finding, Fixes } from "/components/findings.js";
+import { Why } from "/components/findings.js";
 import { METADATA_COLUMNS, PodTable, Table } from "/components/lists.js";
 import { useNamespace, useStream } from "/connection.js";
 import { cellText } from "/format.js";
@@ -20,7 +19,6 @@ export function Summary({ id, data, offered }) {
   const hasData = !id.group && ["Secret", "ConfigMap"].includes(id.kind) && object.data;
   return html`
     <${Why} id=${id} />
-    ${id.group === "orlop.dev" && id.kind === "App" && html`<${AppTable} object=${id} />`}
     ${applications?.length > 0 && html`
       <${Diagram} applications=${applications} namespace=${id.namespace} />
       <${Gaps} gaps=${offered.includes("pods") ? gaps : [...gaps, ...caveats]} />
@@ -30,17 +28,6 @@ export function Summary({ id, data, offered }) {
     <${Section} title="Details"><${Details} ...${data} /><//>
     <${Conditions} conditions=${object.status?.conditions} />
   `;
-}
-
-function Why({ id }) {
-  const show = ({ findings, fixes, gaps }) => html`
-    <section class="card why" aria-label="Why">
-      ${findings.map((finding) => html`<${Finding} finding=${finding} />`)}
-      <${Fixes} fixes=${fixes} question=${{ object: id }} />
-    </section>
-    <${Gaps} gaps=${gaps} />
-  `;
-  return html`<${Loaded} stream=${useStream("why", { object: id })} show=${show} />`;
 }
 
 function Details({ object: { metadata }, columns, cells }) {

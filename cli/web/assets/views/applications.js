@@ -1,6 +1,6 @@
 // View with the diagram of all applications.
 
-import { AppTable } from "/components/apps.js";
+import { AppList } from "/components/apps.js";
 import { Code, Empty } from "/components/basics.js";
 import { Diagram } from "/components/diagram.js";
 import { Filter, List } from "/components/lists.js";
@@ -18,7 +18,7 @@ export function Applications() {
   `;
   return html`
     <div class="heading"><h1>Applications</h1><${Filter} label="Filter applications" /></div>
-    <${AppTable} />
+    <${AppList} />
     <${List}
       stream=${stream}
       empty=${empty}

@@ -3,7 +3,7 @@
 import { ActionButtons } from "/components/actions.js";
 import { Empty, Gaps, Loading } from "/components/basics.js";
 import { useStream } from "/connection.js";
-import { objectName } from "/format.js";
+import { isApp, objectName } from "/format.js";
 import { html } from "/html.js";
 import { listAddress, objectAddress, parseKind } from "/route.js";
 import { Charts } from "/tabs/charts.js";
@@ -14,6 +14,7 @@ import { Revisions } from "/tabs/revisions.js";
 import { Summary } from "/tabs/summary.js";
 import { Terminal } from "/tabs/terminal.js";
 import { Yaml } from "/tabs/yaml.js";
+import { APP_ACTIONS, APP_TABS } from "/views/app.js";
 
 /** Tabs, which are listed if the stream `offers` names them. One that `outlasts` the object stays after its deletion. */
 const TABS = [
@@ -31,7 +32,9 @@ export function ObjectView({ path: [kind = "", namespace = "", name = "", tabNam
   const id = { ...parseKind(kind), namespace: namespace === "-" ? "" : namespace, name };
   const { data, error, code } = useStream("object", { object: id });
   const offered = useStream("offers", { object: id }).data ?? [];
-  const current = TABS.find((tab) => tab.name === tabName) ?? TABS[0];
+  const tabs = isApp(id) ? APP_TABS : TABS;
+  const actions = isApp(id) ? offered.filter((name) => APP_ACTIONS.includes(name)) : offered;
+  const current = tabs.find((tab) => tab.name === tabName) ?? tabs[0];
   const link = (tab) =>
     html`
       <a key=${tab.name} href=${objectAddress(id, tab.name)} aria-current=${tab === current ? "page" : undefined}>
@@ -44,10 +47,10 @@ export function ObjectView({ path: [kind = "", namespace = "", name = "", tabNam
         <small><a href=${listAddress(id)}>${id.kind}</a>${id.namespace && ` in ${id.namespace}`}</small>
         <h1>${name}</h1>
       </div>
-      <div class="row wrap">${data && html`<${ActionButtons} id=${id} data=${data} offered=${offered} />`}</div>
+      <div class="row wrap">${data && html`<${ActionButtons} id=${id} data=${data} offered=${actions} />`}</div>
     </div>
     <nav class="tabs" aria-label="Object">
-      ${TABS.filter((tab) => tab === current || offered.includes(tab.name)).map(link)}
+      ${tabs.filter((tab) => isApp(id) || tab === current || offered.includes(tab.name)).map(link)}
     </nav>
     ${code === 404 ? html`
       <${Empty} title="${objectName(id)} does not exist">It has been deleted, or was never created.<//>

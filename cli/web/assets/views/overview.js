@@ -1,5 +1,6 @@
 // First view: what is wrong, why, and how to fix it; then the sections of `orlop status`.
 
+import { AppList } from "/components/apps.js";
 import { Gaps, Loaded, Mark, ObjectLink, Section } from "/components/basics.js";
 import { Finding, Fixes } from "/components/findings.js";
 import { Pager } from "/components/lists.js";
@@ -62,6 +63,7 @@ function Content({ namespace, state, problems, sections, servers }) {
         <${Pager} list=${problems} />
       <//>
     `}
+    <${AppList} isBrief />
     <div class="checks">
       <${Section} title="Cluster">${checks(false)}<//>
       <${Section} title="Applications" aside=${html`<a href=${address(["applications"])}>Diagram</a>`}>
@@ -73,14 +75,15 @@ function Content({ namespace, state, problems, sections, servers }) {
   `;
 }
 
-function Problem({ namespace, verdict, cause, affected, omittedAffected, fixes }) {
-  const more = Math.max(0, affected.length - MAX_AFFECTED) + omittedAffected;
+function Problem({ namespace, verdict, cause, apps, affected, omittedAffected, fixes }) {
+  const all = [...new Map([...apps, ...affected].map((id) => [objectKey(id), id])).values()];
+  const more = Math.max(0, all.length - MAX_AFFECTED) + omittedAffected;
   return html`
     <article class="card">
       <${Finding} finding=${{ ...cause, verdict }}>
         <p class="chips">
           <small>Affects</small>
-          ${affected.slice(0, MAX_AFFECTED).map((id) => html`
+          ${all.slice(0, MAX_AFFECTED).map((id) => html`
             <${ObjectLink} id=${id}>${objectName(id)} <small>${id.namespace}</small><//>
           `)}
           ${more > 0 && html`<small>and ${more} more</small>`}

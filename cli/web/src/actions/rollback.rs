@@ -1,6 +1,7 @@
-//! Action that returns a workload to a `revision`, by default to the previous one.
+//! Action that returns a workload or an App to a `revision`, by default to the previous one.
 
-use api_typed::app::owning_app;
+use api::json::fields::items;
+use api_typed::app::{App, owning_app};
 use client::core::object::RestMapping;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use kubectl::error::{Result, message};
@@ -8,9 +9,9 @@ use kubectl::resource_builder::ResourceInfo;
 use kubectl::rollout::history::{revisions, rollback};
 use kubectl::rollout::revision_of;
 
-use super::{Action, Prepared, access_if, id_of, patch};
+use super::{Action, Prepared, access_if, id_of, patch, release};
 use crate::session::Access;
-use crate::stream::Stream;
+use crate::stream::{Stream, decode};
 
 pub const ACTION: Action = Action { name: "rollback", accesses, prepare: |stream| Box::pin(prepare(stream)) };
 
@@ -26,6 +27,9 @@ pub fn history_access(found: &ResourceInfo) -> Option<Access> {
 
 fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
     let is_first = revision_of(&found.value) == 1 || found.value["metadata"]["generation"] == 1;
+    if id_of(found).is::<App>() {
+        return access_if(!is_first, "patch", found);
+    }
     // The revisions of an App's workload are those of the App.
     let applies = !is_first && owning_app(&found.value).is_none();
     Some([access_if(applies, "patch", found)?, vec![history_access(found)?]].concat())
@@ -48,13 +52,17 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     }
 
     let Some((kind, body)) = change.patch else {
-        return message(format!(
-            "{} already has the template of revision {}",
-            id_of(&found),
-            change.revision
-        ));
+        return message(format!("{} already has the content of revision {}", id_of(&found), change.revision));
     };
     let command =
         format!("orlop rollout undo {} --to-revision {}", id_of(&found).arguments(), change.revision);
-    Ok(Prepared::new(command, [patch(&found, None, kind, body)]))
+    let prepared = Prepared::new(command, [patch(&found, None, kind, body.clone())]);
+    match items(&body).iter().find(|operation| operation["path"] == "/spec") {
+        Some(operation) if id_of(&found).is::<App>() => {
+            let app: App = decode(&found.value)?;
+            let next = decode(&operation["value"])?;
+            release::with_plan(&stream.session, &app, next, prepared).await
+        }
+        _ => Ok(prepared),
+    }
 }

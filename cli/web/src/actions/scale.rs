@@ -1,6 +1,9 @@
 //! Action that sets the `replicas` of an object through its subresource `scale`.
 
+use api_typed::app::{stops_first, written_locations};
 use client::core::writes::PatchType;
+use explain_types::Risk;
+use k8s_openapi::api::apps::v1::Deployment;
 use kubectl::error::{Result, message};
 use serde_json::json;
 
@@ -23,7 +26,12 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     };
     let write = patch(&found, Some("scale"), PatchType::Merge, json!({"spec": {"replicas": replicas}}));
     let shrinks = found.value["spec"]["replicas"].as_i64() > Some(replicas.into());
-    let risks = retention_risk(&found, "whenScaled").filter(|_| shrinks).into_iter().collect();
+    // Such a workload is replaced without overlap, because two of its pods would damage its files.
+    let owns_files = found.api.resource.is::<Deployment>()
+        && stops_first(&found.value)
+        && !written_locations(&found.value).is_empty();
+    let second_writer = (owns_files && replicas > 1).then_some(Risk::DeletesData);
+    let risks = Vec::from_iter(retention_risk(&found, "whenScaled").filter(|_| shrinks).or(second_writer));
     let command = format!("orlop scale {} --replicas {replicas}", id_of(&found).arguments());
     Ok(Prepared { risks, ..Prepared::new(command, [write]) })
 }

@@ -28,14 +28,14 @@ use super::{Item, Marks, id_of, readable, routes};
 const MAX_PODS: usize = 30;
 
 /// Sources of the workloads.
-const WORKLOADS: [Source; 5] = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS, JOBS];
+pub(super) const WORKLOADS: [Source; 5] = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS, JOBS];
 
 /// Row of the diagram.
 #[derive(Default, Serialize)]
 pub struct Application {
     services: Shortlist<Arc<Service>>,
     /// `None` for a Service that selects no workload.
-    workload: Option<Item>,
+    pub(super) workload: Option<Item>,
     /// Pods by revision, the oldest first.
     revisions: Vec<Revision>,
     claims: Shortlist<Item>,
@@ -71,6 +71,11 @@ impl HasHealth for Arc<Service> {
 }
 
 impl Application {
+    /// Returns the pods that are drawn.
+    pub(super) fn pods(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.revisions.iter().flat_map(|revision| &revision.pods)
+    }
+
     /// Returns its objects without the pods, the workload first.
     pub fn items(&self) -> impl Iterator<Item = &Item> {
         let services =

@@ -209,3 +209,33 @@ fn a_rolled_back_app_is_listed_with_its_objects_and_is_a_problem() {
     observation.lists.insert(APPS, failure());
     assert!(Model::of(&observation).apps.is_err());
 }
+
+#[test]
+fn an_app_has_the_services_and_the_valid_addresses_that_exist() {
+    let mut observation = shop();
+    let rules = ["shop.example", "*.example", "a@evil.example"].map(|host| json!({"host": host}));
+    let spec = json!({"rules": rules, "tls": [{"hosts": ["shop.example"]}]});
+    put(&mut observation, INGRESSES, "front", json!({"spec": spec}));
+    let container =
+        json!({"image": "cluster.local/shop/db:1@sha256:0", "resources": {"limits": {"memory": "1Ki"}}});
+    put(
+        &mut observation,
+        STATEFUL_SETS,
+        "db",
+        json!({"spec": {"template": {"spec": {"containers": [container]}}}}),
+    );
+    let workloads = ["db", "gone"].map(|name| json!({"kind": "StatefulSet", "name": name, "state": "Ready"}));
+    let objects = json!([{"group": "networking.k8s.io", "kind": "Ingress", "name": "front"}]);
+    put(
+        &mut observation,
+        APPS,
+        "shop",
+        json!({"spec": {}, "status": {"objects": objects, "workloads": workloads}}),
+    );
+
+    let app = &json!(Model::of(&observation).apps.unwrap())[0];
+    assert_eq!(app["addresses"], json!(["https://shop.example"]));
+    assert_eq!(app["services"][0]["images"], json!(["db:1"]));
+    assert_eq!(app["services"][0]["memoryLimit"], 1024.0);
+    assert_eq!(app["services"][1]["health"], "unknown");
+}

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use api_typed::app::App;
+use explain_types::apps::CHANGED_SINCE;
 use explain_types::plan::PlanSpec;
 use explain_types::render::gaps;
 use explain_types::shell::quote;
@@ -12,16 +14,22 @@ use crate::actions::fix::question;
 use crate::model::overview::ShownFix;
 use crate::stream::{Refresh, Stream, decode};
 
-/// Sends the findings about `object`.
+/// Sends the findings about `object`, or about the failure of its `revision`.
 pub async fn why(stream: &Stream) -> Result<()> {
-    let question = question(&stream.session, &decode(&stream.params["object"])?).await?;
+    let mut question = question(&stream.session, &decode(&stream.params["object"])?).await?;
+    question.revision = stream.params["revision"].as_i64();
+    let pause = Duration::from_millis(if question.revision.is_some() { 10_000 } else { 750 });
     let read = || async {
         let mut answer = admin::why::ask(&stream.session.client, &question).await?;
         let fixes: Vec<ShownFix> = answer.recommended_fixes().into_iter().map(ShownFix::of).collect();
         answer.findings.iter_mut().for_each(|finding| finding.visit_mut(&mut |it| it.fixes.clear()));
+        // The releases of an App show the same without digests and paths of fields.
+        for finding in answer.findings.iter_mut().filter(|finding| finding.object.is::<App>()) {
+            finding.evidence.retain(|line| !line.starts_with(CHANGED_SINCE));
+        }
         let value = json!({"verdict": answer.verdict, "findings": answer.findings, "fixes": fixes, "gaps": gaps(&answer)});
         // Causes are in other objects and on nodes, so there is nothing to watch.
-        Ok((value, Refresh::After(Duration::from_millis(750))))
+        Ok((value, Refresh::After(pause)))
     };
     stream.follow(read).await
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use admin::status::fields::{self, text_at};
 use api::json::fields::items;
 use api::url_encoding::encode;
+use api_typed::app::APP_LABEL;
 use client::core::object::RestMapping;
 use explain_types::ObjectId;
 use k8s_openapi::Resource as _;
@@ -62,6 +63,24 @@ pub async fn history(stream: &Stream) -> Result<()> {
         resource.collection_path(selected_namespace(&id.namespace)?)
     );
     stream.follow(|| async { Ok((stream.session.client.get_path(&path).await?, INTERVAL)) }).await
+}
+
+/// Sends the bytes that each pod of the App `object` uses, by the name of the pod.
+pub async fn pod_memory(stream: &Stream) -> Result<()> {
+    let id: ObjectId = decode(&stream.params["object"])?;
+    let resource = RestMapping::new("metrics.k8s.io", "v1beta1", "", "pods", true);
+    let collection = resource.collection_path(selected_namespace(&id.namespace)?);
+    let path = format!("{collection}?labelSelector={}", encode(&format!("{APP_LABEL}={}", id.name)));
+    let memory = |pod: &Value| {
+        let bytes: Option<f64> =
+            items(&pod["containers"]).iter().map(|it| amount(&it["usage"]["memory"])).sum();
+        (fields::name(pod).to_owned(), json!(bytes))
+    };
+    let read = || async {
+        let list: Value = stream.session.client.get_path(&path).await?;
+        Ok((Value::Object(items(&list["items"]).iter().map(memory).collect()), INTERVAL))
+    };
+    stream.follow(read).await
 }
 
 /// Sends the used cores and bytes of the nodes with these `names`. A node that does not report them has null.

@@ -1,5 +1,6 @@
 //! Streams about one object of any kind: its content, what the user may do with it, and a value of a Secret.
 
+use api_typed::app::App;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::core::object::RestMapping;
@@ -37,6 +38,7 @@ pub async fn offers(stream: &Stream) -> Result<(Value, Refresh)> {
     let found = stream.object().await?;
     let list_pods = || vec![Access::to_all("list", &RestMapping::of::<Pod>(), &id.namespace, "")];
     let is_workload = matches!(&*id.group, Deployment::GROUP | Job::GROUP) && found.value["spec"].is_object();
+    let scale = || vec![Access::to_all("patch", &RestMapping::of::<Deployment>(), &id.namespace, "scale")];
     let mut candidates = vec![
         ("summary", Some(Vec::new())),
         ("yaml", Some(Vec::new())),
@@ -46,6 +48,7 @@ pub async fn offers(stream: &Stream) -> Result<(Value, Refresh)> {
         ("events", Some(vec![Access::to_all("list", &RestMapping::of::<Event>(), &id.namespace, "")])),
         ("logs", logs::accesses(&found)),
         ("revisions", actions::rollback::history_access(&found).map(|access| vec![access])),
+        ("scaleServices", id.is::<App>().then(scale)),
         ("terminal", terminal::accesses(&found)),
     ];
     candidates.extend(ACTIONS.iter().map(|action| (action.name, (action.accesses)(&found))));

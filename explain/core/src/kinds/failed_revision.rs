@@ -13,6 +13,7 @@ use api_typed::auto_rollback::{Failure, Record, State};
 use api_typed::object::Object as _;
 use api_typed::pod::container_statuses;
 use api_typed::pod_failure::FailedPod;
+use explain_types::apps::CHANGED_SINCE;
 use explain_types::{Finding, ObjectId, Verdict, apps};
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
@@ -80,7 +81,7 @@ pub fn add_of_app(cx: &Context<'_>, status: &AppStatus, revision: &Revision, fin
     if let Some((content, (number, earlier))) = content.zip(earlier) {
         let objects = [items(&earlier.data.0["objects"]), items(&content["objects"])];
         let lines = changes::of_objects(cx, &namespace, objects, revision.workload.as_deref());
-        finding.evidence.extend(lines.iter().map(|line| format!("changed since revision {number}: {line}")));
+        finding.evidence.extend(lines.iter().map(|line| format!("{CHANGED_SINCE} {number}: {line}")));
     }
 
     if let Some(pod) = revision.pod.as_ref().filter(|_| Verdict::of(&finding.causes) != Verdict::Broken) {
@@ -114,7 +115,7 @@ fn add_of_rollout(cx: &Context<'_>, sets: &[Arc<ReplicaSet>], failure: &Failure,
 
     if let (Some(number), Some(earlier), Some(failed)) = (failure.return_to, &earlier, &failed) {
         let line = changes::of_fields(cx, &finding.object.namespace, earlier, failed);
-        finding.evidence.extend(line.map(|line| format!("changed since revision {number}: {line}")));
+        finding.evidence.extend(line.map(|line| format!("{CHANGED_SINCE} {number}: {line}")));
     }
     if let Some(pod) = &failure.pod {
         add_pod(cx, pod, failed.as_ref(), finding);
