@@ -31,8 +31,10 @@ export const setQuery = (query) => replaceAddress(address(route.get().path, { ..
 
 const qualifiedKind = ({ group, kind }) => (group ? `${kind}.${group}` : kind);
 export const listAddress = (id) => address(["resources", qualifiedKind(id)]);
-export const objectAddress = (id, ...tab) =>
-  address(["object", qualifiedKind(id), id.namespace || "-", id.name, ...tab]);
+const objectPath = (id) => ["object", qualifiedKind(id), id.namespace || "-", id.name];
+export const objectAddress = (id, ...tab) => address([...objectPath(id), ...tab]);
+/** Returns the address of the logs of an App, of one `service` or one `build`. */
+export const logsAddress = (id, query) => address([...objectPath(id), "logs"], query);
 
 export function parseKind(text) {
   const [kind, ...group] = text.split(".");

@@ -3,7 +3,6 @@ import subprocess
 
 from apps import support as a
 
-source = 'https://github.com/coollabsio/coolify/issues/9632'
 expected = 'each revision has its author; a restart has no commit, and a rollback has the one that it returns to'
 PROJECT = 'services: {web: {image: "box:1", command: sleep %d, restart: always, stop_grace_period: 1s}}\n'
 
@@ -14,7 +13,7 @@ def check(t):
         return subprocess.check_output(['git', *identity, *args], cwd=a.folder(t), text=True).strip()
 
     def run(*args):
-        done = a.orlop(t, *args, '-n', t.ns)
+        done = a.orlop(t, *args)
         t.want(done.code == 0, f'{" ".join(args)}: {done}')
         return done.text
 
@@ -37,14 +36,16 @@ def check(t):
 
     a.project(t, PROJECT % 2000)
     a.deployed(t)
+
+    # https://github.com/coollabsio/coolify/issues/9632
     run('compose', 'restart')
 
     # https://github.com/coollabsio/coolify/issues/1976
-    run('rollout', 'undo', f'app/{t.ns}', '--to-revision=1')
-    run('rollout', 'status', f'app/{t.ns}')
+    run('rollout', 'undo', f'app/{t.ns}', '-n', t.ns, '--to-revision=1')
+    run('rollout', 'status', f'app/{t.ns}', '-n', t.ns)
 
     commits = [revision.get('commit', {}).get('id') for revision in revisions()]
     t.want(commits == [first, second, None, first], f'the commits are {commits}')
     t.want(all(revision.get('author') for revision in revisions()), 'a revision has no author')
-    history = run('rollout', 'history', f'app/{t.ns}')
+    history = run('rollout', 'history', f'app/{t.ns}', '-n', t.ns)
     t.want(f'{first[:7]} ' in history and f'{second[:7]}-dirty' in history, history)

@@ -5,7 +5,7 @@ import { Age, Empty, Gaps, Loaded, Mark } from "/components/basics.js";
 import { Finding } from "/components/findings.js";
 import { useStream } from "/connection.js";
 import { html, useState } from "/html.js";
-import { objectAddress } from "/route.js";
+import { logsAddress } from "/route.js";
 
 /** Health and label of each phase of a revision. */
 const PHASES = {
@@ -33,16 +33,19 @@ function Release({ id, offered, release, isLatest, isCurrent, hasFailed, base, c
   const { number, phase, author, startedAt, changeCause, commit, builds = [] } = release;
   const [health, label] = PHASES[phase];
   const [isAsked, setAsked] = useState(false);
+  const lines = changes ?? ["Not known"];
   const title = `Roll back to release ${number}`;
   const buildLog = (name) => html`
-    <a href=${objectAddress({ ...id, kind: "Build", name }, "logs")}>Build log <small>${name}</small></a>
+    <a href=${logsAddress(id, { build: name })}>Build log <small>${name}</small></a>
   `;
   return html`
     <article class="card release">
       <div class="heading">
         <div>
           <h2 class="row"><${Mark} health=${health} />Release ${number}${isCurrent && " (current)"}</h2>
-          <small>${label} · <${Age} time=${startedAt} /> ago${author && ` by ${author.replace("system:serviceaccount:", "")}`}</small>
+          <small>
+            ${label} · <${Age} time=${startedAt} /> ago${author && ` by ${author.replace("system:serviceaccount:", "")}`}
+          </small>
         </div>
         <div class="row">
           ${hasFailed && !isLatest && html`
@@ -63,7 +66,7 @@ function Release({ id, offered, release, isLatest, isCurrent, hasFailed, base, c
         `}
         ${changeCause && html`<dt>Description</dt><dd>${changeCause}</dd>`}
         <dt>Changes${base && base !== number - 1 ? ` since ${base}` : ""}</dt>
-        <dd>${changes?.length === 0 ? "None in its services" : (changes ?? ["Not known"]).map((line) => html`<p>${line}</p>`)}</dd>
+        <dd>${lines.length > 0 ? lines.map((line) => html`<p>${line}</p>`) : "None in its services"}</dd>
         ${builds.length > 0 && html`<dt>Builds</dt><dd class="chips">${builds.map(buildLog)}</dd>`}
       </dl>
       ${hasFailed && (isLatest || isAsked) && html`<${Reason} id=${id} revision=${number} />`}

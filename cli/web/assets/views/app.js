@@ -7,7 +7,7 @@ import { Why } from "/components/findings.js";
 import { useNamespace, useStream } from "/connection.js";
 import { bytes, capitalized, objectKey, objectName } from "/format.js";
 import { html } from "/html.js";
-import { objectAddress } from "/route.js";
+import { logsAddress, objectAddress } from "/route.js";
 import { Logs } from "/tabs/logs.js";
 import { Releases } from "/tabs/releases.js";
 import { Traffic } from "/tabs/traffic.js";
@@ -35,7 +35,7 @@ function AppOverview({ id, offered }) {
   const memory = useStream("podMemory", { object: id }).data;
   const { addresses = [], failed, revision } = stream.data?.items[0] ?? {};
   const row = (service) => html`
-    <${Service} key=${objectKey(service.id)} app=${id} offered=${offered} memory=${memory} ...${service} />
+    <${Service} key=${objectKey(service.id)} app=${id} offered=${offered} memory=${memory} service=${service} />
   `;
   const show = ({ items }) => html`<ul class="card rows">${items[0]?.services.map(row)}</ul>`;
   return html`
@@ -44,7 +44,7 @@ function AppOverview({ id, offered }) {
       <${Note} health="problem">
         <p class="statement">
           <strong>Release ${failed} has failed. </strong>
-          ${failed !== revision && `The App was sent back to release ${revision}. `}
+          ${failed !== revision && `The current one is ${revision}. `}
           <a href=${objectAddress(id, "releases")}>See why</a>
         </p>
       <//>
@@ -54,8 +54,10 @@ function AppOverview({ id, offered }) {
   `;
 }
 
-function Service({ app, offered, memory, id, name, health, state, replicas, schedule, images, memoryLimit, pods }) {
+function Service({ app, offered, memory, service }) {
+  const { id, name, health, state, replicas, schedule, images, container, memoryLimit, pods } = service;
   const used = Math.max(0, ...pods.map((pod) => memory?.[pod] ?? 0));
+  const percent = (100 * used) / memoryLimit;
   const limit = memoryLimit ? ` of ${bytes(memoryLimit)}` : ", no limit";
   const action = (action, title, params) => html`
     <${ActionButton} name=${action} title=${title} aria-label=${title} params=${params} />
@@ -74,12 +76,14 @@ function Service({ app, offered, memory, id, name, health, state, replicas, sche
         </small>
         ${memoryLimit > 0 && html`
           <div class="bar">
-            <div class="used ${used > 0.9 * memoryLimit ? "warning" : ""}" style=${{ width: `${(100 * used) / memoryLimit}%` }} />
+            <div class="used ${percent > 90 ? "warning" : ""}" style=${{ width: `${percent}%` }} />
           </div>
         `}
       </div>
       <div class="row">
-        ${offered.includes("logs") && html`<a href=${objectAddress(id, "logs")} aria-label="Logs of ${name}">Logs</a>`}
+        ${offered.includes("logs") && html`
+          <a href=${logsAddress(app, { service: container })} aria-label="Logs of ${name}">Logs</a>
+        `}
         ${offered.includes("restart") && !schedule && action("restart", `Restart ${name}`, { object: app, service: name })}
         ${offered.includes("scaleServices") && replicas !== null &&
           action("scale", `Scale ${name}`, { object: id, replicas: String(replicas) })}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use admin::status::observation::{Cause, Observation, Reading};
 use admin::status::report::Health;
-use api::json::fields::items;
+use api::json::fields::{items, text};
 use api::names::is_dns1123_subdomain;
 use api_typed::app::{self, SERVICE_LABEL, Url, WorkloadState, is_stopped, urls};
 use explain_types::ObjectId;
@@ -52,6 +52,8 @@ struct Service {
     replicas: Option<i64>,
     schedule: Option<String>,
     images: Vec<String>,
+    /// Name of the first container, which selects its logs.
+    container: String,
     /// Bytes that one pod may use.
     memory_limit: Option<f64>,
     pods: Vec<String>,
@@ -127,6 +129,10 @@ fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, objects:
     for workload in app.status.iter().flat_map(|status| &status.workloads) {
         let mut service = service(observation, rows, app, workload_id(app, &workload.kind, &workload.name));
         service.name.clone_from(&workload.service);
+        // A Job is deleted some time after its end, and its logs are kept.
+        if service.container.is_empty() {
+            service.container.clone_from(&workload.service);
+        }
         if matches!(workload.state, WorkloadState::Waiting | WorkloadState::Completed) {
             service.health = None;
             service.state = format!("{:?}", workload.state);
@@ -167,6 +173,7 @@ fn service(observation: &Observation, rows: &Rows<'_>, app: &app::App, id: Objec
         replicas: spec["replicas"].as_i64().filter(|_| runs),
         schedule: spec["schedule"].as_str().map(str::to_owned),
         images: images(template).into_iter().map(|image| image_name(app, &id.namespace, image)).collect(),
+        container: text(&template["spec"]["containers"][0]["name"]).to_owned(),
         memory_limit: containers.map(|container| amount(&container["resources"]["limits"]["memory"])).sum(),
         pods: row.pods().map(|pod| pod.item.id.name.clone()).collect(),
         id,

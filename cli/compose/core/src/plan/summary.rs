@@ -20,7 +20,8 @@ pub fn summary(current: &Current, next: &AppSpec) -> Vec<String> {
     for (entry, content) in next.objects.iter().zip(&content.objects) {
         let change = match before.entry(&ObjectId::of(entry)) {
             Some(old) if old == entry => continue,
-            Some(old) if old == content => if is_stopped(entry) { "stop" } else { "restart" }.to_owned(),
+            Some(old) if old == content && is_stopped(entry) => "stop".to_owned(),
+            Some(old) if old == content => "restart".to_owned(),
             Some(old) => fields::changed(old, content, &current.secrets).1.replace("envFrom", "variables"),
             None if is_implied(entry) => continue,
             None => "new".to_owned(),
