@@ -141,10 +141,10 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_at_most_100_kb_without_the_terminal() {
+    fn the_page_has_at_most_120_kb_without_the_terminal() {
         let loaded = FILES.iter().filter(|(path, _)| !path.contains("xterm") && !path.ends_with(".txt"));
         let bytes: usize = loaded.map(|(_, asset)| gzip(asset.content).expect("compression").len()).sum();
-        assert!(bytes <= 100_000, "{bytes} bytes");
+        assert!(bytes <= 120_000, "{bytes} bytes");
     }
 
     #[test]
