@@ -26,6 +26,7 @@ pub mod idle;
 pub mod json;
 pub mod load_balancer;
 pub mod local_volume;
+pub mod log_search;
 pub mod node;
 pub mod node_machine;
 pub mod object;

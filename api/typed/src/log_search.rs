@@ -1,0 +1,77 @@
+//! Search in the logs of running and ended pods (docs/adr/078-log-search.md).
+//!
+//! The request is a `GET` of [`path`] with the [`Query`] as JSON in the parameter [`PARAMETER`]. The response has one
+//! [`Record`] as JSON in each line.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Name of the query parameter of `pods/log` that makes the request a search.
+pub const PARAMETER: &str = "search";
+/// Name in the path of a search in all pods. No pod can have it.
+pub const ALL_PODS: &str = "-";
+/// Maximum of [`Query::tail`].
+pub const MAX_TAIL: usize = 10_000;
+/// Label of the pod of a build, with the name of the Build.
+pub const BUILD_LABEL: &str = "orlop.dev/build";
+
+/// Returns the path and query of a search in one pod, or in all pods of a namespace.
+pub fn path(namespace: &str, pod: Option<&str>, query: &Query) -> String {
+    let json = serde_json::json!(query).to_string();
+    let escape = |byte: u8| {
+        if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+    };
+    let escaped: String = json.bytes().map(escape).collect();
+    format!("/api/v1/namespaces/{namespace}/pods/{}/log?{PARAMETER}={escaped}", pod.unwrap_or(ALL_PODS))
+}
+
+/// Lines to find. An empty field selects all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Query {
+    /// Label selector for the pods.
+    pub selector: String,
+    /// Names of containers.
+    pub containers: Vec<String>,
+    /// Time of the first line, inclusive.
+    pub since: Option<Timestamp>,
+    /// End of the range, exclusive.
+    pub until: Option<Timestamp>,
+    /// Regular expression that a line must contain.
+    pub pattern: String,
+    /// Only this many of the last matching lines, of all pods together.
+    pub tail: Option<usize>,
+}
+
+/// Line of the response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "camelCase")]
+pub enum Record {
+    /// Line of a log. Lines are in the order of their times.
+    Line(Line),
+    /// Lines that may match no longer exist, or are hidden from the caller.
+    Notice {
+        /// Sentence for the user.
+        message: String,
+    },
+    /// A node did not answer, or not to the end: the response lacks lines that may exist.
+    Silent {
+        /// Sentence for the user, with the name of the node if they may know it.
+        message: String,
+    },
+    /// Last record. Without it, the response was cut off.
+    End,
+}
+
+/// Line that a container has written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Line {
+    /// When it was written, by the clock of its node.
+    pub time: Timestamp,
+    /// Name of the pod.
+    pub pod: String,
+    /// Name of the container.
+    pub container: String,
+    /// Content, without the line end.
+    pub text: String,
+}
