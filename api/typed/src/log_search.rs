@@ -3,7 +3,10 @@
 //! The request is a `GET` of [`path`] with the [`Query`] as JSON in the parameter [`PARAMETER`]. The response has one
 //! [`Record`] as JSON in each line.
 
-use jiff::Timestamp;
+use std::collections::VecDeque;
+
+use jiff::{SignedDuration, Timestamp};
+use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
 /// Name of the query parameter of `pods/log` that makes the request a search.
@@ -12,6 +15,12 @@ pub const PARAMETER: &str = "search";
 pub const ALL_PODS: &str = "-";
 /// Maximum of [`Query::tail`].
 pub const MAX_TAIL: usize = 10_000;
+/// Maximum size of the lines that [`Tail`] holds.
+const MAX_TAIL_BYTES: usize = 16 << 20;
+/// Maximum size of a compiled pattern.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
+/// Time after its last line for which nodes keep a log.
+pub const RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Label of the pod of a build, with the name of the Build.
 pub const BUILD_LABEL: &str = "orlop.dev/build";
 
@@ -74,4 +83,81 @@ pub struct Line {
     pub container: String,
     /// Content, without the line end.
     pub text: String,
+}
+
+/// Authorized search that the API server sends to each node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeSearch {
+    /// Lines to find.
+    pub query: Query,
+    /// Name of the namespace.
+    pub namespace: String,
+    /// When the namespace was created. Older pods were in an earlier one of this name.
+    pub namespace_created: Timestamp,
+    /// Name of the pod, or [`ALL_PODS`].
+    pub pod: String,
+    /// Whether the caller may read the logs of builds that had secrets.
+    pub with_secrets: bool,
+}
+
+/// Holds back the last lines for [`Query::tail`].
+#[derive(Debug, Default)]
+pub struct Tail {
+    limit: Option<usize>,
+    lines: VecDeque<Line>,
+    bytes: usize,
+    has_dropped: bool,
+}
+
+// === impl Query ===
+
+impl Query {
+    /// Compiles the pattern.
+    ///
+    /// # Errors
+    /// If it is invalid or too large.
+    pub fn regex(&self) -> Result<Regex, regex::Error> {
+        RegexBuilder::new(&self.pattern).size_limit(MAX_PATTERN_BYTES).build()
+    }
+}
+
+// === impl Record ===
+
+impl Record {
+    /// Appends the record to a response.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        // Error ignored: neither these types nor a vector can fail.
+        let _ = serde_json::to_writer(&mut *out, self);
+        out.push(b'\n');
+    }
+}
+
+// === impl Tail ===
+
+impl Tail {
+    /// Creates the tail of a query.
+    pub fn new(query: &Query) -> Self {
+        Self { limit: query.tail, ..Self::default() }
+    }
+
+    /// Adds the next line. Without a limit, it is written to `out` at once.
+    pub fn push(&mut self, line: Line, out: &mut Vec<u8>) {
+        let Some(limit) = self.limit else { return Record::Line(line).write(out) };
+        let size = |line: &Line| line.pod.len() + line.container.len() + line.text.len();
+        self.bytes += size(&line);
+        self.lines.push_back(line);
+
+        while self.lines.len() > limit || self.bytes > MAX_TAIL_BYTES {
+            self.has_dropped = self.lines.len() <= limit;
+            self.bytes -= self.lines.pop_front().as_ref().map_or(0, size);
+        }
+    }
+
+    /// Returns the records that end the response.
+    pub fn finish(self) -> impl Iterator<Item = Record> {
+        let message = "earlier lines are left out, because the last lines have more than 16 MiB".to_owned();
+        let notice = self.has_dropped.then_some(Record::Notice { message });
+        notice.into_iter().chain(self.lines.into_iter().map(Record::Line)).chain([Record::End])
+    }
 }
