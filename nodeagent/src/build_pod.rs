@@ -20,6 +20,7 @@ use nodeagent_core::{builds, pod};
 
 use crate::context::KubeletContext;
 use crate::image_manager::ImageManager;
+use crate::log_archive::SECRET_SUFFIX;
 use crate::machine;
 
 /// Interval at which the memory limit of builds follows the node's free memory, while a command runs.
@@ -111,6 +112,14 @@ impl BuildPod for RunningBuildPod {
                 never = self.follow_free_memory() => match never {},
             }
         })
+    }
+
+    /// Writes to the archive, which neither plain `pods/log` nor log collectors read.
+    fn log(&self, text: &str, has_secrets: bool) {
+        let container = format!("build{}", if has_secrets { SECRET_SUFFIX } else { "" });
+        if let Err(error) = self.node.logs.append(&self.pod, &container, 0, text) {
+            tracing::debug!(%error, "cannot write the log of a build");
+        }
     }
 
     fn memory_advice(&self) -> String {

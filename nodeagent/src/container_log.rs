@@ -36,7 +36,7 @@ pub(crate) fn read_tail(path: &Path, bytes: u64) -> io::Result<(u64, Vec<u8>)> {
 }
 
 /// Returns the rotated files of a log, oldest first, and then the current file.
-fn log_files(path: &Path) -> Vec<PathBuf> {
+pub(crate) fn log_files(path: &Path) -> Vec<PathBuf> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let entries = path.parent().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten();
     let mut all: Vec<_> = entries
@@ -46,11 +46,6 @@ fn log_files(path: &Path) -> Vec<PathBuf> {
     all.sort();
     all.push(path.to_owned());
     all
-}
-
-/// Removes a log and its rotated files.
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    log_files(path).into_iter().try_for_each(|file| hostfile::ignore_not_found(fs::remove_file(file)))
 }
 
 /// Finds the start of the last `lines` lines, which may be in several files. Returns the file's index and the offset.
@@ -190,8 +185,13 @@ fn next_file(path: &Path, current: &File) -> io::Result<Option<(File, bool)>> {
     Ok(None)
 }
 
-/// Renames a log that is larger than [`MAX_BYTES`]. Returns whether the shim must open a new file.
-pub(crate) fn rotate(path: &Path, now: jiff::Timestamp) -> io::Result<bool> {
+/// Renames a log that is larger than [`MAX_BYTES`], and passes surplus files to `archive`. Returns whether the shim must
+/// open a new file.
+pub(crate) fn rotate(
+    path: &Path,
+    now: jiff::Timestamp,
+    archive: impl Fn(&Path) -> io::Result<()>,
+) -> io::Result<bool> {
     match fs::metadata(path) {
         Ok(meta) if meta.len() > MAX_BYTES => {}
         _ => return Ok(false),
@@ -200,7 +200,7 @@ pub(crate) fn rotate(path: &Path, now: jiff::Timestamp) -> io::Result<bool> {
     old.pop();
     let suffix = rotation_suffix(old.last(), now);
     while old.len() + 2 > MAX_FILES {
-        fs::remove_file(old.remove(0))?;
+        archive(&old.remove(0))?;
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     fs::rename(path, path.with_file_name(format!("{name}.{suffix}")))?;
@@ -287,7 +287,7 @@ mod tests {
             .expect("written");
         assert_eq!(read_all(&path, LogOptions::default()), "a\nb\nc\n");
         assert_eq!(read_all(&path, LogOptions { tail_lines: Some(1), ..LogOptions::default() }), "c\n");
-        assert!(!rotate(&path, jiff::Timestamp::UNIX_EPOCH).expect("looked"));
+        assert!(!rotate(&path, jiff::Timestamp::UNIX_EPOCH, |_| Ok(())).expect("looked"));
     }
 
     #[test]
@@ -332,21 +332,5 @@ mod tests {
         };
         read(&path, LogOptions::default(), true, has_ended, &sender).expect("read");
         assert_eq!(receiver.try_recv().expect("a line"), b"a\n");
-    }
-
-    #[test]
-    fn remove_deletes_only_files_of_this_log() {
-        let dir = tempfile::tempdir().expect("a directory");
-        for name in ["1.log", "1.log.20260101-000000", "2.log", "11.log"] {
-            fs::write(dir.path().join(name), "").expect("written");
-        }
-        remove(&dir.path().join("1.log")).expect("removed");
-        let mut left: Vec<_> = fs::read_dir(dir.path())
-            .expect("a directory")
-            .map(|it| it.expect("an entry").file_name())
-            .collect();
-        left.sort();
-        assert_eq!(left, ["11.log", "2.log"]);
-        remove(&dir.path().join("1.log")).expect("nothing to remove");
     }
 }

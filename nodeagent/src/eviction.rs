@@ -47,6 +47,7 @@ pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
             record_threshold_met(node, threshold);
         }
         if met.iter().any(|it| it.signal.pressure() == NodePressure::Disk) {
+            housekeeping::prune_logs(&pods, true).await;
             hostfs::blocking::may_block(housekeeping::collect_images(&pods)).await;
             met = observe();
         }

@@ -30,7 +30,6 @@ use self::sandbox::run_sandbox;
 pub(crate) use self::status_writer::{delete_pod, patch_status};
 use crate::context::{KubeletContext, until_listed};
 use crate::image_manager::ImageManager;
-use crate::kept_logs::KeptLogs;
 use crate::pod_worker::{ActionExecutor, EventQueue};
 use crate::{container_file, container_log, endpoint_drain, prober, volumes};
 
@@ -111,6 +110,9 @@ impl KubeletContext {
             error => CreateContainerError::Runtime(error.to_string()),
         })?;
 
+        if let Err(error) = self.logs.save_metadata(pod) {
+            tracing::warn!(%error, "cannot save the labels of a pod for searches in its logs");
+        }
         if let Err(error) = self.logs.link(pod, container, attempt, &id) {
             tracing::warn!(id = id.0, %error, "cannot create the link to a log in /var/log/containers");
         }
@@ -387,7 +389,7 @@ async fn start_container(
     Ok(())
 }
 
-/// Removes an exited container and its log.
+/// Removes an exited container, and archives its log.
 async fn remove_container(node: &KubeletContext, id: &ContainerId) {
     // Get the log path first: the runtime forgets it with the container.
     let containers = until_listed(|| node.runtime.list_containers()).await;
@@ -395,11 +397,11 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
         tracing::debug!(id = id.0, %error, "cannot remove an exited container");
     }
 
-    if let Some(exited) = containers.iter().find(|it| it.id == *id)
-        && let Err(error) =
-            container_log::remove(&exited.log_path).and(node.logs.remove_links(&exited.log_path))
-    {
-        tracing::warn!(path = ?exited.log_path, %error, "cannot remove the log of an exited container");
+    let Some(path) = containers.iter().find(|it| it.id == *id).map(|it| &it.log_path) else { return };
+    let _renames = node.logs.renames.lock();
+    let archived = container_log::log_files(path).iter().try_for_each(|file| node.logs.archive_file(file));
+    if let Err(error) = archived.and(node.logs.remove_links(path)) {
+        tracing::warn!(?path, %error, "cannot archive the log of an exited container");
     }
 }
 
@@ -416,13 +418,13 @@ pub(crate) async fn release(
 
 async fn keep_logs_and_clean_up(node: &KubeletContext, pod: &Pod) -> io::Result<()> {
     // A full disk must not keep the pod from freeing its space.
-    if let Err(error) = KeptLogs::new(&node.config.data_dir).keep(&node.logs, pod) {
-        tracing::warn!(%error, "cannot keep the last lines of the logs of a pod");
+    if let Err(error) = node.logs.save_end(pod) {
+        tracing::warn!(%error, "cannot save the labels and start errors of a pod for searches in its logs");
     }
     clean_up_pod(node, pod.uid()).await
 }
 
-/// Removes a pod's volumes, logs and cached data.
+/// Removes a pod's volumes and cached data, and archives its logs.
 pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> io::Result<()> {
     node.tokens.forget(uid);
     node.objects.saved.forget(uid);
@@ -433,7 +435,11 @@ pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> io::Result
     let logs = node.logs.clone();
     let uid = uid.to_owned();
     let outcome = tokio::task::spawn_blocking(move || {
-        if let Err(error) = logs.remove_pod(&uid) {
+        let archive = |file: &std::path::Path| {
+            let _renames = logs.renames.lock();
+            logs.archive_file(file)
+        };
+        if let Err(error) = logs.remove_pod(&uid, archive) {
             tracing::warn!(uid, %error, "cannot remove the logs of a pod");
         }
         volumes::tear_down(&dir)

@@ -20,6 +20,8 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
 const STATS_INTERVAL: Duration = Duration::from_secs(5);
 /// Volumes are updated every this many housekeeping intervals.
 const VOLUME_UPDATE_ROUNDS: u32 = 6;
+/// Archived logs are pruned every this many housekeeping intervals, and so before each collection of images.
+const LOG_PRUNE_ROUNDS: u32 = 6;
 /// Images are garbage-collected every this many housekeeping intervals.
 const IMAGE_GC_ROUNDS: u32 = 30;
 
@@ -31,6 +33,9 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         rotate_logs(&pods).await;
         refresh_volumes(&pods, round);
         pods.node.probe_metrics.lock().retain(|uid| pods.workers().contains_key(uid));
+        if round.is_multiple_of(LOG_PRUNE_ROUNDS) {
+            prune_logs(&pods, false).await;
+        }
         if round.is_multiple_of(IMAGE_GC_ROUNDS) {
             collect_images(&pods).await;
         }
@@ -72,7 +77,12 @@ async fn rotate_logs(pods: &PodManager) {
                 .collect()
         };
         for (id, path) in running {
-            match container_log::rotate(&path, Timestamp::now()) {
+            let logs = &pods.node.logs;
+            let rotated = {
+                let _renames = logs.renames.lock();
+                container_log::rotate(&path, Timestamp::now(), |file| logs.archive_file(file))
+            };
+            match rotated {
                 Ok(false) => {}
                 Ok(true) => {
                     if let Err(error) = pods.node.runtime.reopen_log(&id).await {
@@ -82,6 +92,17 @@ async fn rotate_logs(pods: &PodManager) {
                 Err(error) => tracing::warn!(?path, %error, "cannot rotate a log"),
             }
         }
+    }
+}
+
+/// Removes archived logs beyond their limits, and all of them under disk pressure.
+pub(crate) async fn prune_logs(pods: &PodManager, has_pressure: bool) {
+    let bound: BTreeSet<String> = pods.workers().keys().cloned().collect();
+    let logs = pods.node.logs.clone();
+    let full_dir = has_pressure.then(|| pods.node.config.data_dir.clone());
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || logs.prune(&bound, full_dir.as_deref())).await
+    {
+        tracing::warn!(%error, "cannot remove archived logs");
     }
 }
 

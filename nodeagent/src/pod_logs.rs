@@ -5,25 +5,31 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use api_typed::object::Object as _;
 use cri::ContainerId;
 use hostfile::ignore_not_found;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 
 use crate::config::{KubeletConfig, VAR_LOG};
 
 /// Maximum length of a file name in bytes.
 const MAX_NAME: usize = 255;
 const SUFFIX: &str = ".log";
-/// Directory in that of the node with the last lines of deleted pods.
-pub(crate) const KEPT_LOGS_DIR: &str = "kept-logs";
+/// Directory in `/var/log` with the logs that have left `pods`.
+pub(crate) const ARCHIVE_DIR: &str = "pod-archive";
 
 /// Log directories of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct PodLogs {
     /// Path of the node's `/var/log` on the host.
     root: PathBuf,
+    /// The node's directory in [`ARCHIVE_DIR`].
+    pub(crate) archive: PathBuf,
+    /// Held while files are renamed or listed, so that a listing has each of them once.
+    pub(crate) renames: Arc<Mutex<()>>,
 }
 
 /// Removes the logs of all pods that the node with this state directory has on a host of its own.
@@ -32,14 +38,17 @@ pub(crate) struct PodLogs {
 /// If a file cannot be removed.
 pub fn remove_pod_logs(state_dir: &Path) -> io::Result<()> {
     let logs = PodLogs::new(&KubeletConfig::new("", state_dir, Vec::new()));
-    ignore_not_found(fs::remove_dir_all(state_dir.join(KEPT_LOGS_DIR)))?;
-    entries(&state_dir.join("pods"))
-        .try_for_each(|dir| logs.remove_pod(&dir.file_name().unwrap_or_default().to_string_lossy()))
+    for dir in entries(&state_dir.join("pods")) {
+        logs.remove_pod(&dir.file_name().unwrap_or_default().to_string_lossy(), |_| Ok(()))?;
+    }
+    ignore_not_found(fs::remove_dir_all(logs.root.join(ARCHIVE_DIR)))
 }
 
 impl PodLogs {
     pub(crate) fn new(config: &KubeletConfig) -> Self {
-        Self { root: config.host_path(Path::new(VAR_LOG)) }
+        let root = config.host_path(Path::new(VAR_LOG));
+        let archive = root.join(ARCHIVE_DIR).join(&config.node_name);
+        Self { root, archive, renames: Arc::default() }
     }
 
     /// Returns the directories that must exist before a pod starts.
@@ -49,9 +58,13 @@ impl PodLogs {
 
     /// Returns the log file of a container. `attempt` is the container's restart count.
     pub(crate) fn path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
+        self.pod_dir(pod).join(container).join(format!("{attempt}{SUFFIX}"))
+    }
+
+    /// Returns the directory of a pod in `/var/log/pods`.
+    pub(crate) fn pod_dir(&self, pod: &Pod) -> PathBuf {
         let uid = format!("_{}", pod.uid());
-        let name = shortened(&format!("{}_{}", pod.namespace(), pod.name()), &uid);
-        self.root.join("pods").join(name).join(container).join(format!("{attempt}{SUFFIX}"))
+        self.root.join("pods").join(shortened(&format!("{}_{}", pod.namespace(), pod.name()), &uid))
     }
 
     /// Creates the link `POD_NAMESPACE_CONTAINER-ID.log` to the log of a container.
@@ -74,12 +87,13 @@ impl PodLogs {
             .try_for_each(|link| ignore_not_found(fs::remove_file(link)))
     }
 
-    /// Removes all logs and links of a pod. Blocks.
-    pub(crate) fn remove_pod(&self, uid: &str) -> io::Result<()> {
+    /// Removes all logs and links of a pod, after `archive` was called for each file. Blocks.
+    pub(crate) fn remove_pod(&self, uid: &str, archive: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
         let suffix = format!("_{uid}");
         let dirs = entries(&self.root.join("pods"));
         for dir in dirs.filter(|dir| dir.to_string_lossy().ends_with(&suffix)) {
             self.remove_links(&dir)?;
+            entries(&dir).flat_map(|container| entries(&container)).try_for_each(|file| archive(&file))?;
             ignore_not_found(hostfs::remove_tree(&dir))?;
         }
         Ok(())
@@ -118,7 +132,7 @@ mod tests {
             fs::create_dir_all(logs.path(&pod, "main", 3).parent().unwrap()).unwrap();
             logs.link(&pod, "main", 3, &ContainerId("abcd".into())).unwrap();
         }
-        logs.remove_pod("u2").unwrap();
+        logs.remove_pod("u2", |_| Ok(())).unwrap();
         assert_eq!(logs.dirs().map(|dir| entries(&dir).count()), [1, 1]);
         let link = links.join(format!("web_shop_main-abcd{}.log", "0".repeat(60)));
         assert_eq!(fs::read_link(link).unwrap(), Path::new("/var/log/pods/shop_web_u1/main/3.log"));

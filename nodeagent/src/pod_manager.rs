@@ -40,6 +40,8 @@ pub(crate) struct PodManager {
     pub(crate) node: Arc<KubeletContext>,
     /// Permits for following logs.
     pub(crate) log_followers: Arc<Semaphore>,
+    /// Namespaces of the running searches in logs. Each search holds its entry.
+    pub(crate) log_searches: parking_lot::Mutex<Vec<std::sync::Weak<str>>>,
     pub(crate) history: NodeHistory,
     pub(crate) replication: Arc<Replication>,
     /// Pod workers by pod uid.
@@ -60,6 +62,7 @@ impl PodManager {
             replication: Replication::new(node.clone()),
             node,
             log_followers: Arc::new(Semaphore::new(MAX_LOG_FOLLOWERS)),
+            log_searches: parking_lot::Mutex::default(),
             history: NodeHistory::new(),
             workers: Mutex::default(),
             weak_self: weak_self.clone(),

@@ -165,6 +165,7 @@ async fn serve_request(
             exec::attach(session, incoming, frames).await
         }
         Some(session_request::Request::Logs(request)) => logs::read(pods, request, incoming, frames).await,
+        Some(session_request::Request::LogSearch(it)) => logs::search(pods, &it.json, incoming, frames).await,
         Some(session_request::Request::Connect(dial)) => {
             let ip: IpAddr = dial
                 .address

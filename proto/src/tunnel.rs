@@ -12,7 +12,7 @@ pub struct Heartbeat {
 pub struct SessionRequest {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    #[prost(oneof = "session_request::Request", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "session_request::Request", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub request: ::core::option::Option<session_request::Request>,
 }
 /// Nested message and enum types in `SessionRequest`.
@@ -35,6 +35,8 @@ pub mod session_request {
         Blobs(super::Blobs),
         #[prost(message, tag = "9")]
         Build(super::Build),
+        #[prost(message, tag = "10")]
+        LogSearch(super::LogSearch),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -138,6 +140,13 @@ pub struct Build {
     pub pod: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub uid: ::prost::alloc::string::String,
+}
+/// Search in the logs of a namespace. Each data frame of the answer has whole records.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogSearch {
+    /// `NodeSearch` as JSON.
+    #[prost(string, tag = "1")]
+    pub json: ::prost::alloc::string::String,
 }
 /// Message of a session, in either direction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -161,6 +161,7 @@ async fn session(mut client: Client, session_request: SessionRequest, backend: S
         Some(
             session_request::Request::Connect(_)
             | session_request::Request::KubeletApi(_)
+            | session_request::Request::LogSearch(_)
             | session_request::Request::Blobs(_),
         ) => {
             if let Some(Ok(stream)) = dialed {

@@ -10,6 +10,7 @@ use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::build_log::BuildLog;
 use crate::error::Result;
 use crate::secrets::Secrets;
 
@@ -26,6 +27,7 @@ pub struct Events {
     sender: mpsc::Sender<Event>,
     secrets: Arc<Secrets>,
     last_id: Arc<AtomicU32>,
+    pub log: Option<Arc<BuildLog>>,
 }
 
 /// Reports about one step. The client learns of it when it starts, or is found in the cache.
@@ -41,10 +43,14 @@ pub struct StepReport {
 
 impl Events {
     pub fn new(sender: mpsc::Sender<Event>, secrets: Arc<Secrets>) -> Self {
-        Self { sender, secrets, last_id: Arc::default() }
+        Self { sender, secrets, last_id: Arc::default(), log: None }
     }
 
     pub async fn send(&self, event: Event) {
+        if let Some(log) = &self.log {
+            log.record(&event);
+        }
+
         // If the client is gone, the session cancels the build.
         let _ = self.sender.send(event).await;
     }

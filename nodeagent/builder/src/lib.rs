@@ -6,6 +6,7 @@
 
 mod base_image;
 mod build;
+mod build_log;
 mod cache;
 mod claims;
 mod containers;

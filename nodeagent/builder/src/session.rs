@@ -23,6 +23,7 @@ use tracing::Instrument;
 
 use crate::base_image::{BaseImage, Registries};
 use crate::build::Build;
+use crate::build_log::BuildLog;
 use crate::cache::{Cache, Lease, WRITE};
 use crate::claims::{Claim, Want};
 use crate::error::{BuildError, Cannot, Result};
@@ -171,8 +172,10 @@ impl Builder {
         let lease =
             Arc::clone(lease.get_or_init(|| Lease::new(&self.cache, pod.namespace(), &start.namespace_uid)));
         start.options.secret_ids = start.secrets.keys().cloned().collect();
+        let log = Arc::new(BuildLog::new(Arc::clone(&pod), !start.secrets.is_empty()));
         let secrets = Arc::new(Secrets::new(std::mem::take(&mut start.secrets))?);
-        let events = Events::new(sender, Arc::clone(&secrets));
+        let mut events = Events::new(sender, Arc::clone(&secrets));
+        events.log = Some(Arc::clone(&log));
         let transfer = Arc::new(Transfer::new(Arc::clone(&lease), events.clone()));
         let session = Session { builder: self, pod, lease, events, secrets, transfer };
 
@@ -185,7 +188,9 @@ impl Builder {
         result.map_err(|BuildError(failure)| {
             let mask = |text: &str| session.secrets.mask(text).chars().take(16 << 10).collect();
             let instruction = failure.instruction.as_deref().map(mask);
-            BuildError(Failure { message: mask(&failure.message), instruction, ..failure })
+            let message: String = mask(&failure.message);
+            log.write(&format!("ERROR: {message}"));
+            BuildError(Failure { message, instruction, ..failure })
         })
     }
 }

@@ -23,6 +23,7 @@ pub mod image_pull;
 pub mod keyring;
 pub mod lifecycle;
 pub mod local_volume;
+pub mod log_retention;
 pub mod logs;
 pub mod network_files;
 pub mod node_machine;

@@ -119,6 +119,8 @@ pub trait BuildPod: Send + Sync {
         step: StepConfig,
         output: mpsc::Sender<Bytes>,
     ) -> BoxFuture<'_, Result<StepExit, RuntimeError>>;
+    /// Adds lines to the log of the build.
+    fn log(&self, _text: &str, _has_secrets: bool) {}
     /// Returns which memory limit has killed a command, and what the user can do about it.
     fn memory_advice(&self) -> String;
     /// Returns the credentials for an image from the pod's pull secrets, in the order in which to try them.

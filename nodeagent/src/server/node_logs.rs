@@ -42,6 +42,10 @@ fn read(root: &Path, path: &str, limit: u64) -> io::Result<Vec<u8>> {
     let url = url::Url::parse(&format!("file:///{}", path.trim_start_matches('/'))).ok();
     let decoded = url.and_then(|url| url.to_file_path().ok()).ok_or(io::ErrorKind::InvalidInput)?;
     let relative = Path::new(".").join(decoded.strip_prefix("/").unwrap_or(&decoded));
+    // The archive has the logs of builds with secrets.
+    if relative.iter().any(|name| name == crate::pod_logs::ARCHIVE_DIR) {
+        return Err(io::ErrorKind::NotFound.into());
+    }
     let found = Located::find(root, &relative, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?;
     if found.path().is_dir() {
         return list(&found.path()).map(String::into_bytes);

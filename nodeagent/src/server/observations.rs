@@ -27,7 +27,6 @@ use tokio::sync::Semaphore;
 
 use crate::config::NetworkObserver;
 use crate::context::KubeletContext;
-use crate::kept_logs::KeptLogs;
 use crate::pod_manager::PodManager;
 use crate::pod_worker::PodHandle;
 use crate::volume_manager::driver::file_system_usage;
@@ -97,8 +96,8 @@ async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError>
         NodeQuery::Usage(uid) => serde_json::to_string(&usage(node, &find(pods, &uid)?).await?),
         NodeQuery::Storage => serde_json::to_string(&storage(pods).await?),
         NodeQuery::KeptLog(run) => {
-            let kept = KeptLogs::new(&node.config.data_dir);
-            serde_json::to_string(&tokio::task::spawn_blocking(move || kept.read(&run)).await??)
+            let logs = node.logs.clone();
+            serde_json::to_string(&tokio::task::spawn_blocking(move || logs.last_lines(&run)).await??)
         }
         // The socket of the gateway is in the data directory, whose disk can stall.
         NodeQuery::RouteErrors(query) => Ok(may_block(observer(node)?.route_errors(query)).await?),

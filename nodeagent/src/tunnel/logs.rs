@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api_typed::log_search::NodeSearch;
 use cri::{ContainerState, ContainerStatus};
 use jiff::Timestamp;
 use nodeagent_core::lifecycle::PodWorkerState;
@@ -10,9 +11,50 @@ use proto::tunnel::{Frame, Logs, frame};
 use tokio::sync::mpsc;
 
 use super::{Frames, HttpError, default_container, find_pod, send};
-use crate::container_log;
 use crate::pod_manager::{MAX_LOG_FOLLOWERS, PodManager};
 use crate::pod_worker::PodHandle;
+use crate::{container_log, log_search};
+
+/// Maximum numbers of searches that run at once.
+const MAX_SEARCHES: usize = 16;
+const MAX_SEARCHES_OF_NAMESPACE: usize = 4;
+
+/// Sends the answer to a search until its end or until the client disconnects.
+pub(super) async fn search(
+    pods: &PodManager,
+    json: &str,
+    incoming: mpsc::Receiver<Frame>,
+    frames: &Frames,
+) -> Result<(), HttpError> {
+    let request: NodeSearch =
+        serde_json::from_str(json).map_err(|error| HttpError(400, format!("invalid search: {error}")))?;
+    let permit: Arc<str> = Arc::from(request.namespace.as_str());
+    {
+        let mut running = pods.log_searches.lock();
+        running.retain(|it| it.strong_count() > 0);
+        let own = running.iter().filter(|it| it.upgrade().as_ref() == Some(&permit)).count();
+        if running.len() >= MAX_SEARCHES || own >= MAX_SEARCHES_OF_NAMESPACE {
+            return Err(HttpError(429, "too many searches are running; try again later".to_owned()));
+        }
+        running.push(Arc::downgrade(&permit));
+    }
+    send(frames, frame::Frame::Ready(true)).await;
+
+    let logs = pods.node.logs.clone();
+    let bound: Vec<_> = pods.workers().values().map(PodHandle::pod).collect();
+    let (sender, chunks) = mpsc::channel(4);
+    let searcher = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        log_search::run(&logs, &request, bound, &sender)
+    });
+
+    if forward_log(chunks, incoming, frames).await
+        && let Ok(Err(error)) = searcher.await
+    {
+        return Err(HttpError(500, format!("cannot read the logs: {error}")));
+    }
+    Ok(())
+}
 
 /// Sends a container's log until its end or until the client disconnects.
 pub(super) async fn read(

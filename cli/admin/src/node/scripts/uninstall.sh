@@ -33,6 +33,6 @@ if [ -n "$3" ]; then printf %s "$3" >/etc/orlop/config.yaml; else rm -f /etc/orl
 rmdir /etc/orlop 2>/dev/null || true
 systemctl daemon-reload
 for path in "$2"/* "$2"/.[!.]* /etc/orlop/* /etc/systemd/system/orlop-* /usr/local/bin/.orlop-* \
-    /usr/bin/orlop /var/log/pods/*; do
+    /usr/bin/orlop /var/log/pods/* /var/log/pod-archive; do
     [ ! -e "$path" ] || du -sh "$path" | awk -F '\t' '{ print "left on the host: " $2 " (" $1 ")" }'
 done
