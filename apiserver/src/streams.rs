@@ -18,6 +18,7 @@ use crate::tunnel::SessionOpenError;
 
 pub(crate) mod aggregated;
 mod channel_protocol;
+mod log_search;
 mod logs;
 mod port_forward;
 mod proxy;
@@ -40,6 +41,7 @@ pub(crate) async fn serve_stream(
         ConnectKind::Logs(logs) => {
             logs::serve_logs(state, &node, logs::request(namespace, name, uid, logs), parts, guard).await
         }
+        ConnectKind::LogSearch(plan) => Ok(log_search::serve(state, &plan, guard).await),
         ConnectKind::Exec { container, command, streams } => {
             let request = session_request::Request::Exec(Exec {
                 namespace,

@@ -1,6 +1,9 @@
 //! Connections through the tunnel of a node: exec, attach, logs, port-forward and proxy, with validated parameters.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
+
+use api_typed::log_search::NodeSearch;
 
 /// Connection that the server opens through the tunnel of `node`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub enum ConnectKind {
     },
     /// A container's log.
     Logs(PodLogOptions),
+    /// A search in logs, which goes to all nodes.
+    LogSearch(Box<LogSearchPlan>),
     /// TCP connections to ports of the pod.
     PortForward {
         /// Ports from the query. Empty if the client sends them in the stream.
@@ -45,6 +50,19 @@ pub enum ConnectKind {
     },
     /// A proxied HTTP request.
     Proxy(ProxyRequest),
+}
+
+/// Search in the logs of a namespace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogSearchPlan {
+    /// What each node is asked.
+    pub search: NodeSearch,
+    /// Nodes to ask.
+    pub nodes: BTreeSet<String>,
+    /// Nodes whose names the caller may know. `None`: all.
+    pub visible_nodes: Option<BTreeSet<String>>,
+    /// Whether the range begins before the time for which nodes keep logs.
+    pub exceeds_retention: bool,
 }
 
 /// A proxied HTTP request.

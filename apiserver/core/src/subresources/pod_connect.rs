@@ -19,9 +19,17 @@ use crate::response::Response;
 use crate::verbs::create;
 
 pub(crate) mod connect_options;
+mod log_search;
 
 /// Plans log, exec, attach and port-forward requests.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
+    if call.subresource() == "log"
+        && let Some(query) = call.request.info.param(api_typed::log_search::PARAMETER)
+    {
+        let stream = ConnectKind::LogSearch(Box::new(log_search::plan(call, query)?));
+        return Ok(connect(call, "", "", stream));
+    }
+
     check_create_permission(call)?;
     let Some(request) = admit_connect(call)? else { return plan_connect(call) };
     plan_connect(&RequestContext { request: &request, ..*call })

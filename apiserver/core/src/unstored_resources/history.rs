@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api::history::{DAY, FINE_STEP, HOUR, Query, Scope};
 use api::kind::Kind;
 use api::kinds;
+use jiff::Timestamp;
 
 use crate::authz::{self, AuthzAttributes};
 use crate::errors::{self, ApiError};
@@ -35,7 +36,7 @@ pub(crate) fn scope(call: &RequestContext<'_>) -> Option<Scope> {
 }
 
 /// Returns the nodes whose names the caller may know. `None`: all.
-pub(super) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String>> {
+pub(crate) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String>> {
     if may_list(call, kinds::NODE, "") {
         None
     } else if may_list(call, kinds::POD, call.namespace()) {
@@ -75,14 +76,19 @@ fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiErro
 
 /// Returns the seconds since the namespace of the request was created.
 pub(super) fn namespace_age(call: &RequestContext<'_>) -> Option<u64> {
+    u64::try_from(call.now.as_second() - namespace_created(call)?.as_second()).ok()
+}
+
+/// Returns when the namespace of the request was created.
+pub(crate) fn namespace_created(call: &RequestContext<'_>) -> Option<Timestamp> {
     let key = storage_keys::object("", kinds::NAMESPACE.names.plural, "", call.namespace());
     let namespace = call.state.snapshot.get(&key)?.value();
     let created = json_scan::text(&namespace, &["metadata", "creationTimestamp"])?;
-    u64::try_from(call.now.as_second() - api::time::parse(&created).ok()?.as_second()).ok()
+    api::time::parse(&created).ok()
 }
 
 /// Returns the values of a field in all objects of a kind of the core group.
-pub(super) fn texts(
+pub(crate) fn texts(
     call: &RequestContext<'_>,
     kind: &Kind,
     namespace: &str,
