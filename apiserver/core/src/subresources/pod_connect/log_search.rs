@@ -27,7 +27,7 @@ pub(super) fn plan(call: &RequestContext<'_>, json: &str) -> Result<LogSearchPla
     }
 
     // A permission for the name that stands for all pods is not enough.
-    let any_log = AuthzAttributes { name: "", ..AuthzAttributes::of(&call.request.info, "") };
+    let any_log = AuthzAttributes { verb: "get", name: "", ..AuthzAttributes::of(&call.request.info, "") };
     if call.name() == ALL_PODS {
         authz::check(&call.state, call.user, &any_log)?;
     }
