@@ -28,6 +28,17 @@ pub const HOUR: u64 = 3600;
 pub const DAY: u64 = 24 * HOUR;
 /// Maximum number of series in an answer.
 pub const MAX_SERIES: usize = 1000;
+/// Histogram of latency: bounds in seconds, each with the metric that counts the slower requests. Unlike percentiles,
+/// these add up across nodes and steps, and a fast route has no series for the higher bounds.
+pub const LATENCY_BUCKETS: [(f64, Metric); 7] = [
+    (0.01, Metric::Over10ms),
+    (0.025, Metric::Over25ms),
+    (0.1, Metric::Over100ms),
+    (0.25, Metric::Over250ms),
+    (1.0, Metric::SlowRequests),
+    (2.5, Metric::Over2500ms),
+    (10.0, Metric::Over10s),
+];
 
 /// Sort of things that have a history. Each is a resource of the API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -69,6 +80,18 @@ pub enum Metric {
     RequestSeconds,
     /// Requests that took more than a second.
     SlowRequests,
+    /// Requests that took more than 10 ms.
+    Over10ms,
+    /// Requests that took more than 25 ms.
+    Over25ms,
+    /// Requests that took more than 100 ms.
+    Over100ms,
+    /// Requests that took more than 250 ms.
+    Over250ms,
+    /// Requests that took more than 2.5 seconds.
+    Over2500ms,
+    /// Requests that took more than 10 seconds.
+    Over10s,
 }
 
 /// Thing that has a history.
@@ -169,7 +192,8 @@ impl Metric {
     pub fn zero_with(self) -> Option<Metric> {
         match self {
             Metric::ThrottledSeconds | Metric::Restarts => Some(Metric::MemoryBytes),
-            Metric::Errors | Metric::RequestSeconds | Metric::SlowRequests => Some(Metric::Requests),
+            Metric::Errors | Metric::RequestSeconds => Some(Metric::Requests),
+            _ if LATENCY_BUCKETS.iter().any(|(_, metric)| *metric == self) => Some(Metric::Requests),
             _ => None,
         }
     }

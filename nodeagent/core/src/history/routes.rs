@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::history::{Metric, Scope, Subject};
+use api::history::{LATENCY_BUCKETS, Metric, Scope, Subject};
 
 /// Counters of the routes at the last sample. `None` before the first.
 #[derive(Debug, Default)]
@@ -13,8 +13,8 @@ struct Counters {
     requests: f64,
     errors: f64,
     seconds: f64,
-    /// Requests that took at most a second.
-    fast: f64,
+    /// Requests that took at most each bound of [`LATENCY_BUCKETS`].
+    fast: [f64; LATENCY_BUCKETS.len()],
 }
 
 impl RouteCounters {
@@ -39,9 +39,12 @@ impl RouteCounters {
                 (Metric::Requests, requests),
                 (Metric::Errors, now.errors - before.errors),
                 (Metric::RequestSeconds, now.seconds - before.seconds),
-                (Metric::SlowRequests, requests - (now.fast - before.fast)),
             ];
             increases.extend(values.map(|(metric, value)| (subject.clone(), metric, value)));
+
+            for (index, (_, metric)) in LATENCY_BUCKETS.into_iter().enumerate() {
+                increases.push((subject.clone(), metric, requests - (now.fast[index] - before.fast[index])));
+            }
         }
         increases
     }
@@ -60,16 +63,24 @@ fn subject(route: &str) -> Option<Subject> {
 fn parse(metrics: &str) -> BTreeMap<String, Counters> {
     let mut routes: BTreeMap<String, Counters> = BTreeMap::new();
     for (name, labels, route, value) in metrics.lines().filter_map(parse_line) {
-        let field: fn(&mut Counters) -> &mut f64 = match name {
-            "requests_total" if labels.contains(r#"code="5xx""#) => |it| &mut it.errors,
-            "request_duration_seconds_count" => |it| &mut it.requests,
-            "request_duration_seconds_sum" => |it| &mut it.seconds,
-            "request_duration_seconds_bucket" if labels.contains(r#"le="1.0""#) => |it| &mut it.fast,
-            _ => continue,
-        };
-        *field(routes.entry(route.to_owned()).or_default()) = value;
+        let counters = routes.entry(route.to_owned());
+        match (name, bucket_index(labels)) {
+            ("requests_total", _) if labels.contains(r#"code="5xx""#) => counters.or_default().errors = value,
+            ("request_duration_seconds_count", _) => counters.or_default().requests = value,
+            ("request_duration_seconds_sum", _) => counters.or_default().seconds = value,
+            ("request_duration_seconds_bucket", Some(index)) => counters.or_default().fast[index] = value,
+            _ => {}
+        }
     }
     routes
+}
+
+/// Returns the index in [`LATENCY_BUCKETS`] of the bound in the label `le`.
+fn bucket_index(labels: &str) -> Option<usize> {
+    let (text, _) = labels.split_once("le=\"")?.1.split_once('"')?;
+    // Error ignored: such a label is none of the bounds.
+    let bound: f64 = text.parse().ok()?;
+    LATENCY_BUCKETS.iter().position(|(known, _)| known.total_cmp(&bound).is_eq())
 }
 
 /// Returns the name, labels, route and value of a series.

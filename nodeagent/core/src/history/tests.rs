@@ -92,8 +92,10 @@ fn requests_survive_a_restart_of_the_gateway() {
             let route = r#"route="Ingress/shop/web""#;
             format!(
                 "{prefix}s_total{{{route},code=\"5xx\"}} {}\n{prefix}_duration_seconds_count{{{route}}} {requests}\n\
+                 {prefix}_duration_seconds_bucket{{le=\"0.025\",{route}}} {}\n\
                  {prefix}_duration_seconds_bucket{{le=\"1.0\",{route}}} {}\n",
                 requests / 2,
+                requests - 3,
                 requests - 1
             )
         });
@@ -102,4 +104,5 @@ fn requests_survive_a_restart_of_the_gateway() {
     assert_eq!(values(&recorder, 30, Scope::Route, Metric::Requests), [Some(4.0), None, Some(10.0)]);
     assert_eq!(values(&recorder, 30, Scope::Route, Metric::Errors), [Some(2.0), None, Some(5.0)]);
     assert_eq!(values(&recorder, 30, Scope::Route, Metric::SlowRequests), [Some(1.0)]);
+    assert_eq!(values(&recorder, 30, Scope::Route, Metric::Over25ms), [Some(3.0)]);
 }
