@@ -1,4 +1,4 @@
-//! Handles `routeerrors` and `routeprobes`: asks the gateways of all nodes through the tunnels.
+//! Handles `routeerrors`, `routeprobes` and `routefailures`: asks the gateways of all nodes through the tunnels.
 
 use std::time::Duration;
 
@@ -24,11 +24,14 @@ const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
 /// Limit of the queries in progress. It is not that of histories, so that their readers cannot delay a rollback.
 static QUERIES: Semaphore = Semaphore::const_new(16);
+/// Limit of the queries of viewers, for the same reason.
+static VIEWER_QUERIES: Semaphore = Semaphore::const_new(8);
 
 /// Asks the nodes of the plan, starts its probes, and returns the response.
 pub(crate) async fn respond(tunnels: &TunnelRegistry, mut plan: RouteErrorsPlan) -> Response {
+    let limit = if plan.is_for_viewers() { &VIEWER_QUERIES } else { &QUERIES };
     // The semaphore is never closed.
-    let _permit = QUERIES.acquire().await;
+    let _permit = limit.acquire().await;
     let query = plan.query();
     let queries = plan.nodes.iter().map(|node| (node.clone(), query.clone())).collect();
     ask_all(tunnels, queries, |node, answer| plan.add(node, answer)).await;

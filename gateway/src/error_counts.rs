@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use gateway_core::error_counts::failed_requests::{FailedRequests, FailureLog};
 use gateway_core::error_counts::failures::Series;
 use gateway_core::error_counts::outcome::Outcome;
 use gateway_core::error_counts::{ErrorLog, Query, RouteCounts, Sample, Tracker};
@@ -18,6 +19,7 @@ pub(crate) struct ErrorCounts {
     created: Instant,
     log: Mutex<ErrorLog>,
     tracker: Mutex<Tracker>,
+    failed: Mutex<FailureLog>,
     rounds: Throttle,
 }
 
@@ -27,6 +29,7 @@ impl Default for ErrorCounts {
             created: Instant::now(),
             log: Mutex::default(),
             tracker: Mutex::default(),
+            failed: Mutex::default(),
             rounds: Throttle::default(),
         }
     }
@@ -50,6 +53,19 @@ impl ErrorCounts {
         self.tracker.lock().record(now, sample);
     }
 
+    /// Counts a response by its status and path, if it is an error. Others take no lock.
+    pub(crate) fn record_status(&self, status: u16, path: &str) {
+        if (400..600).contains(&status) {
+            let mut failed = self.failed.lock();
+            failed.record(self.now(), status, path);
+        }
+    }
+
+    /// Returns the errors of the last `seconds` by status and path.
+    pub(crate) fn failed_requests(&self, seconds: u64) -> Vec<FailedRequests> {
+        self.failed.lock().query(self.now(), seconds)
+    }
+
     /// Returns the failures that last. `route` is the name of the routes.
     pub(crate) fn series(&self, route: &str) -> Vec<Series> {
         self.tracker.lock().report(self.now(), route)
@@ -60,6 +76,7 @@ impl ErrorCounts {
         let now = self.now();
         self.log.lock().compact(now);
         self.tracker.lock().compact(now);
+        self.failed.lock().compact(now);
     }
 
     /// Counts a probe.

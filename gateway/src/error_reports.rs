@@ -6,7 +6,7 @@ use std::time::Duration;
 use gateway_core::error_counts::failures::Failures;
 use gateway_core::error_counts::outcome::Outcome;
 use gateway_core::error_counts::probe::{self, PROBES_PER_ROUND, Probe};
-use gateway_core::error_counts::{MAX_ROUTES, Query, Report};
+use gateway_core::error_counts::{MAX_ROUTES, Query, Report, failed_requests};
 use gateway_core::message::Failure;
 use http::request::Parts;
 use http_body_util::{BodyExt as _, Limited};
@@ -41,12 +41,17 @@ pub(crate) fn answer(state: &Arc<State>, workers: &[Handle], query: &Query) -> R
         let Some((kind, name)) = route.split_once('/') else { continue };
         let name = format!("{kind}/{}/{name}", query.namespace);
         let Some(counts) = snapshot.metrics_named(&name).map(|metrics| &metrics.errors) else { continue };
+        if query.failed_requests {
+            report.failed_requests.extend(counts.failed_requests(query.observed));
+            continue;
+        }
+
         report.routes.insert(route.clone(), counts.query(query));
         if let Some(worker) = workers.get(WORKER).filter(|_| query.probe && counts.begin_round()) {
             worker.spawn(probe_round(state.clone(), name.into()));
         }
     }
-    report
+    Report { failed_requests: failed_requests::merge(report.failed_requests), ..report }
 }
 
 async fn probe_round(state: Arc<State>, route: Arc<str>) {

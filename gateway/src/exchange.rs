@@ -176,6 +176,9 @@ impl Drop for Exchange {
         if let Some((route, outcome)) = self.route.as_ref().zip(self.outcome) {
             route.errors.record(self.client_address, outcome, self.is_probed_path);
         }
+        if let Some(route) = self.route.as_ref().filter(|_| self.status != CLIENT_CLOSED_REQUEST) {
+            route.errors.record_status(self.status, self.requested.path());
+        }
         let Some(log) = &state.access_log else { return };
         let entry = Entry {
             time: jiff::Timestamp::now(),

@@ -5,6 +5,7 @@
 
 mod by_client;
 pub mod error_rate;
+pub mod failed_requests;
 pub mod failures;
 mod log;
 pub mod outcome;
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::by_client::{ByClient, ClientId};
+use self::failed_requests::FailedRequests;
 use self::failures::Failures;
 pub use self::log::ErrorLog;
 pub use self::tracker::{Sample, Tracker};
@@ -25,6 +27,8 @@ pub use self::tracker::{Sample, Tracker};
 pub const ERRORS_RESOURCE: &str = "routeerrors";
 /// Resource of `history.orlop.dev` whose list is the same, and also starts probes of the routes.
 pub const PROBES_RESOURCE: &str = "routeprobes";
+/// Resource of `history.orlop.dev` whose list has [`Summary::failed_requests`].
+pub const FAILURES_RESOURCE: &str = "routefailures";
 /// Seconds before a release with which it is compared.
 pub const BASELINE_SECONDS: u64 = 600;
 /// Maximum number of routes in a query.
@@ -48,6 +52,8 @@ pub struct Query {
     pub probe: bool,
     /// Whether the answer has [`Report::failures`].
     pub failures: bool,
+    /// Whether the answer has [`Report::failed_requests`] instead of [`Report::routes`].
+    pub failed_requests: bool,
 }
 
 /// Answer of a gateway.
@@ -60,6 +66,8 @@ pub struct Report {
     pub routes: BTreeMap<String, RouteCounts>,
     /// What fails now, in all namespaces.
     pub failures: Failures,
+    /// Failed requests of all the routes together.
+    pub failed_requests: Vec<FailedRequests>,
 }
 
 /// Answers of all gateways, added up. Clients have numbers that say nothing about their addresses.
@@ -72,6 +80,9 @@ pub struct Summary {
     pub silent_nodes: Vec<String>,
     /// Those of the routes that a gateway serves.
     pub routes: BTreeMap<String, RouteCounts>,
+    /// Failed requests of all the routes together.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_requests: Vec<FailedRequests>,
 }
 
 /// Counts of a route in the two periods of a [`Query`].

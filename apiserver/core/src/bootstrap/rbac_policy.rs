@@ -31,7 +31,14 @@ const METRICS: &[RoleRuleSpec] = &[
     (&["metrics.k8s.io"], &["nodes", "pods"], READ),
     (
         &[api::history::GROUP],
-        &["nodehistories", "podhistories", "routehistories", "volumehistories", "workloadhistories"],
+        &[
+            "nodehistories",
+            "podhistories",
+            "routefailures",
+            "routehistories",
+            "volumehistories",
+            "workloadhistories",
+        ],
         &["list"],
     ),
 ];

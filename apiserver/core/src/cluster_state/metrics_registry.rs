@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use api::history::{self, Scope};
 use api::kind::{Action, Kind};
 use api::registry::{Resource, ResourceRegistry, ResourceScope, ResourceVerb};
-use gateway_core::error_counts::{ERRORS_RESOURCE, PROBES_RESOURCE};
+use gateway_core::error_counts::{ERRORS_RESOURCE, FAILURES_RESOURCE, PROBES_RESOURCE};
 
 /// API group of the resource metrics.
 pub(crate) const GROUP: &str = "metrics.k8s.io";
@@ -32,10 +32,14 @@ pub(crate) fn registry() -> &'static ResourceRegistry {
                 if subject == Scope::Node { ResourceScope::Cluster } else { ResourceScope::Namespaced };
             (history::GROUP, history::VERSION, (kind, plural, scope, &HISTORY))
         });
-        let errors =
-            [("RouteErrors", ERRORS_RESOURCE), ("RouteProbes", PROBES_RESOURCE)].map(|(kind, plural)| {
-                (history::GROUP, history::VERSION, (kind, plural, ResourceScope::Namespaced, &HISTORY))
-            });
+        let errors = [
+            ("RouteErrors", ERRORS_RESOURCE),
+            ("RouteFailures", FAILURES_RESOURCE),
+            ("RouteProbes", PROBES_RESOURCE),
+        ]
+        .map(|(kind, plural)| {
+            (history::GROUP, history::VERSION, (kind, plural, ResourceScope::Namespaced, &HISTORY))
+        });
         for (group, version, (kind, plural, scope, behavior)) in metrics.chain(histories).chain(errors) {
             // One name can have several histories, such as those of a Job and a Deployment.
             let get = (behavior.computed_by != Some(Action::History)).then_some(ResourceVerb::Get);

@@ -1,9 +1,9 @@
-//! Query for the errors of routes (`routeerrors` and `routeprobes`): the nodes to ask, and the sum of their answers.
+//! Query for the errors of routes (`routeerrors`, `routeprobes`, `routefailures`): the nodes to ask, and the sum of their answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::history::{GROUP, VERSION};
-use gateway_core::error_counts::{Query, Report, Summary};
+use gateway_core::error_counts::{Query, Report, Summary, failed_requests};
 use http::StatusCode;
 use serde_json::json;
 
@@ -14,6 +14,8 @@ use crate::response::Response;
 pub struct RouteErrorsPlan {
     /// Nodes to ask.
     pub nodes: BTreeSet<String>,
+    /// Whether the caller may see the paths of requests.
+    pub(crate) shows_paths: bool,
     query: Query,
     list_kind: String,
     /// Whether the routes are probed.
@@ -39,6 +41,11 @@ impl RouteErrorsPlan {
         Self { nodes, query, list_kind, probes, visible_nodes, ..Self::default() }
     }
 
+    /// Whether the query is one that every viewer may send.
+    pub fn is_for_viewers(&self) -> bool {
+        self.query.failed_requests
+    }
+
     /// Returns what each node is asked, as JSON.
     pub fn query(&self) -> String {
         json!(self.query).to_string()
@@ -55,6 +62,13 @@ impl RouteErrorsPlan {
             *most = std::mem::take(most).max((counts.during.errors.total(), node.to_owned()));
             self.summary.routes.entry(route).or_default().add(&counts);
         }
+
+        let mut failed = report.failed_requests;
+        if !self.shows_paths {
+            failed.iter_mut().for_each(|it| it.path.clear());
+        }
+        failed.append(&mut self.summary.failed_requests);
+        self.summary.failed_requests = failed_requests::merge(failed);
     }
 
     /// Returns the queries that start probes, by node. Each route is probed by the one node that has seen most errors.
@@ -87,6 +101,20 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+
+    #[test]
+    fn failed_requests_are_added_up_and_have_paths_only_with_the_permission() {
+        for (shows_paths, path) in [(true, "/cart"), (false, "")] {
+            let mut plan = RouteErrorsPlan { shows_paths, ..RouteErrorsPlan::default() };
+            let answer =
+                json!({"failed_requests": [{"status": 500, "path": "/cart", "count": 2}]}).to_string();
+            plan.add("n1", answer.as_bytes());
+            plan.add("n2", answer.as_bytes());
+
+            let list: Value = serde_json::from_slice(&plan.render().body.to_bytes()).unwrap();
+            assert_eq!(list["failedRequests"], json!([{"status": 500, "path": path, "count": 4}]));
+        }
+    }
 
     #[test]
     fn client_is_added_up_over_nodes_without_its_address() {

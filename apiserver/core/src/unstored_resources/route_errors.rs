@@ -1,11 +1,12 @@
-//! `routeerrors` and `routeprobes` of `history.orlop.dev`: turns a list request into a query for the gateways.
+//! `routeerrors`, `routeprobes` and `routefailures` of `history.orlop.dev`: turns a list request into a query for the gateways.
 
 use std::collections::BTreeSet;
 
 use api::kinds;
-use gateway_core::error_counts::{BASELINE_SECONDS, MAX_ROUTES, PROBES_RESOURCE, Query};
+use gateway_core::error_counts::{BASELINE_SECONDS, FAILURES_RESOURCE, MAX_ROUTES, PROBES_RESOURCE, Query};
 
 use super::history::{namespace_age, texts, visible_nodes};
+use crate::authz::{self, AuthzAttributes};
 use crate::errors;
 use crate::plan_types::route_errors_plan::RouteErrorsPlan;
 use crate::plan_types::{PlanResult, RequestPlan};
@@ -45,12 +46,19 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         observed: observed.min(oldest),
         probe: *call.resource.plural == *PROBES_RESOURCE,
         failures: false,
+        failed_requests: *call.resource.plural == *FAILURES_RESOURCE,
     };
     let nodes = if query.routes.is_empty() {
         BTreeSet::new()
     } else {
         texts(call, kinds::NODE, "", &["metadata", "name"])
     };
-    let plan = RouteErrorsPlan::new(query, call.resource.list_kind.to_string(), nodes, visible_nodes(call));
+    let mut plan =
+        RouteErrorsPlan::new(query, call.resource.list_kind.to_string(), nodes, visible_nodes(call));
+
+    // Like a log, paths come from the requests of clients.
+    let logs = AuthzAttributes::new("get", "", kinds::POD.names.plural).at(call.namespace(), "");
+    let logs = AuthzAttributes { subresource: "log", ..logs };
+    plan.shows_paths = authz::authorize(&call.state, call.user, &logs).allowed();
     Ok(RequestPlan::QueryRouteErrors(Box::new(plan)))
 }

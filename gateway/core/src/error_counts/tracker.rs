@@ -228,7 +228,7 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-fn pattern(path: &str) -> String {
+pub(super) fn pattern(path: &str) -> String {
     segments(path).flat_map(|segment| ["/", segment]).collect()
 }
 
