@@ -1,6 +1,6 @@
 //! `orlop alerts`: sets up receivers, lets the elected server test them, and silences alerts (docs/guides/alerts.md).
 
-mod silence;
+pub mod silence;
 
 use std::time::Duration;
 
@@ -152,16 +152,18 @@ pub async fn request_test(client: &Client, timeout: Duration) -> Result<Record> 
     }
     let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
-        let map = client.get_opt::<ConfigMap>(Some(NAMESPACE), NAME).await?;
-        let text = map.and_then(|map| map.data?.remove(KEY));
-        let record = text
-            .map(|text| serde_json::from_str::<Record>(&text))
-            .transpose()
-            .map_err(ClientError::Decode)?;
+        let record = read_record(client).await?;
         if let Some(record) = record.filter(|record| record.test.id == id) {
             return Ok(record);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     message(format!("no server has made the test within {timeout:?}; `orlop status` shows their health"))
+}
+
+/// Reads the health of alerting; `None` until a server has written it.
+pub async fn read_record(client: &Client) -> Result<Option<Record>> {
+    let map = client.get_opt::<ConfigMap>(Some(NAMESPACE), NAME).await?;
+    let text = map.and_then(|map| map.data?.remove(KEY));
+    Ok(text.map(|text| serde_json::from_str::<Record>(&text)).transpose().map_err(ClientError::Decode)?)
 }

@@ -6,6 +6,7 @@ mod enable;
 mod maintenance;
 mod on_server;
 mod record;
+pub mod remote;
 mod repository;
 mod restore_cluster;
 mod retention;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::flag_duration::parse_duration;
 use clap::Args;
+use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use explain_types::ObjectId;
@@ -15,13 +16,13 @@ use k8s_openapi::api::core::v1::Secret;
 use kubectl::client_config::CliSession;
 use kubectl::error::{Error, Result, message};
 use kubectl::printers::print_line;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Longest silence. One that lasts longer would be forgotten.
 const MAX_DURATION: Duration = Duration::from_hours(30 * 24);
 
 #[derive(Args, Debug)]
-pub struct SilenceArgs {
+pub(super) struct SilenceArgs {
     /// Object as KIND/NAME, such as deployment/web or node/a. For a namespace, all of its objects are silenced
     #[arg(value_name = "KIND/NAME", required_unless_present = "all")]
     object: Option<String>,
@@ -33,34 +34,51 @@ pub struct SilenceArgs {
     duration: Duration,
 }
 
-pub async fn run(session: &CliSession, arguments: &SilenceArgs) -> Result<()> {
+pub(super) async fn run(session: &CliSession, arguments: &SilenceArgs) -> Result<()> {
     let client = &session.client;
     let Some(secret) = client.get_opt::<Secret>(Some(NAMESPACE), NAME).await? else {
         return message(super::NO_RECEIVER);
     };
-    let mut silences = Silence::list(&secret).map_err(|error| {
-        let command = format!("orlop annotate secret {NAME} -n {NAMESPACE} {ANNOTATION}-");
-        Error::Message(format!("the silences are invalid: {error}; remove them with: {command}"))
-    })?;
-
-    // The server compares the end with its own clock.
-    let (date, _) =
-        client.request_with_date(client::Client::new_request(http::Method::GET, api_admin::CA)?).await?;
-    let now = date.unwrap_or_else(Timestamp::now);
-    let Some(Ok(until)) = (arguments.duration <= MAX_DURATION).then(|| now.checked_add(arguments.duration))
-    else {
-        return message("a silence lasts at most 720h; choose a shorter time with --for");
-    };
-
     let object = match &arguments.object {
         Some(text) => Some(resolve(session, text, arguments.duration.is_zero()).await?),
         None => None,
     };
-    let subject = object.as_ref().map_or("the cluster".to_owned(), ToString::to_string);
+
+    let (patch, result) = prepare(client, &secret, object, arguments.duration).await?;
+    client.patch::<Secret>(Some(NAMESPACE), NAME, &Patch::new(PatchType::Merge, patch)).await?;
+    print_line(&result)
+}
+
+/// Returns the silences of the Secret that have not ended, and the time of the server, which compares them with its clock.
+pub async fn current(client: &Client, secret: &Secret) -> Result<(Vec<Silence>, Timestamp)> {
+    let mut silences = Silence::list(secret).map_err(|error| {
+        let command = format!("orlop annotate secret {NAME} -n {NAMESPACE} {ANNOTATION}-");
+        Error::Message(format!("the silences are invalid: {error}; remove them with: {command}"))
+    })?;
+
+    let (date, _) = client.request_with_date(Client::new_request(http::Method::GET, api_admin::CA)?).await?;
+    let now = date.unwrap_or_else(Timestamp::now);
     silences.retain(|silence| silence.until > now);
+    Ok((silences, now))
+}
+
+/// Returns the merge patch of the Secret that silences an object, or without one the cluster, and a sentence about its
+/// effect. A duration of zero ends the silence.
+pub async fn prepare(
+    client: &Client,
+    secret: &Secret,
+    object: Option<ObjectId>,
+    duration: Duration,
+) -> Result<(Value, String)> {
+    let (mut silences, now) = current(client, secret).await?;
+    let Some(Ok(until)) = (duration <= MAX_DURATION).then(|| now.checked_add(duration)) else {
+        return message("a silence lasts at most 720h; choose a shorter time with --for");
+    };
+
+    let subject = object.as_ref().map_or("the cluster".to_owned(), ToString::to_string);
     let existing =
         silences.iter().position(|silence| silence.object == object).map(|index| silences.remove(index));
-    let result = if !arguments.duration.is_zero() {
+    let result = if !duration.is_zero() {
         silences.push(Silence { object, until });
         format!("{subject} is silenced until {until:.0}")
     } else if existing.is_some() {
@@ -72,10 +90,7 @@ pub async fn run(session: &CliSession, arguments: &SilenceArgs) -> Result<()> {
     let annotation = (!silences.is_empty()).then(|| json!(silences).to_string());
     let metadata =
         json!({"resourceVersion": secret.metadata.resource_version, "annotations": {ANNOTATION: annotation}});
-    client
-        .patch::<Secret>(Some(NAMESPACE), NAME, &Patch::new(PatchType::Merge, json!({"metadata": metadata})))
-        .await?;
-    print_line(&result)
+    Ok((json!({"metadata": metadata}), result))
 }
 
 /// Returns the object that a user means. A silence for a misspelt name would do nothing, but a missing object can be the

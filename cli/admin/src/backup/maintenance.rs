@@ -53,7 +53,7 @@ pub struct DeleteArgs {
     pub(super) connection: GlobalArgs,
 }
 
-/// Runs `orlop backup list`.
+/// Runs `orlop backup list`. The tab Volumes of the web page reads its first two and last two columns.
 pub(super) fn list(ListArgs { source, .. }: ListArgs) -> Result<()> {
     let catalog = source.open(Mode::Read)?.catalog();
     let has_images = catalog

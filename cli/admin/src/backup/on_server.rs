@@ -110,6 +110,28 @@ pub(super) async fn run(
     settings: Option<&Settings>,
     observe: &mut dyn FnMut(&str),
 ) -> Result<()> {
+    let print = |output: Output| match output {
+        // A closed pipe must not stop the command, whose exit status would then be 0.
+        Output::Stdout(line) => {
+            print_line(&line).or_else(|error| if error.is_broken_pipe() { Ok(()) } else { Err(error) })
+        }
+        Output::Stderr(line) => {
+            kubectl::report!("{line}");
+            observe(&line);
+            Ok(())
+        }
+        Output::Keepalive | Output::Exit(_) => Ok(()),
+    };
+    run_with(session, arguments, settings, print).await
+}
+
+/// Like [`run`], but passes the output to `handle` instead of printing it.
+pub(super) async fn run_with(
+    session: &CliSession,
+    arguments: &[String],
+    settings: Option<&Settings>,
+    mut handle: impl FnMut(Output) -> Result<()>,
+) -> Result<()> {
     let query = Vec::from_iter(arguments.iter().map(|word| format!("{ARGUMENT}={}", encode(word)))).join("&");
     let body = settings.map_or(Ok(Vec::new()), serde_json::to_vec).map_err(local_error)?;
     let request =
@@ -125,21 +147,12 @@ pub(super) async fn run(
         while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
             let line = Vec::from_iter(received.drain(..=end));
             match serde_json::from_slice::<Output>(&line).map_err(local_error)? {
-                // A closed pipe must not stop the command, whose exit status would then be 0.
-                Output::Stdout(line) => {
-                    print_line(&line)
-                        .or_else(|error| if error.is_broken_pipe() { Ok(()) } else { Err(error) })?;
-                }
-                Output::Stderr(line) => {
-                    kubectl::report!("{line}");
-                    observe(&line);
-                }
-                Output::Keepalive => {}
                 Output::Exit(Some(0)) => return Ok(()),
                 Output::Exit(Some(code)) => return Err(Error::Exit(u8::try_from(code).unwrap_or(1))),
                 Output::Exit(None) => {
                     return message("the command was killed on the server; check its memory");
                 }
+                output => handle(output)?,
             }
         }
     }

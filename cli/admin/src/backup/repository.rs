@@ -22,6 +22,9 @@ use super::{RepositoryArgs, contents};
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of, restored_cluster};
 
+/// Start of the message that names the backup of a restore. Its ID follows.
+pub(super) const USING_BACKUP: &str = "using backup ";
+
 #[derive(Args, Clone, Debug)]
 pub(super) struct CommonRestoreArgs {
     #[command(flatten)]
@@ -191,7 +194,7 @@ impl CommonRestoreArgs {
                     Wanted { cluster: Some(&cluster.known_identity()?), namespace: namespace.as_deref() };
                 let backup = repository.find(backup.as_deref(), wanted)?;
                 kubectl::report!(
-                    "using backup {} of {:.0}, {} old",
+                    "{USING_BACKUP}{} of {:.0}, {} old",
                     backup.id,
                     backup.time,
                     age(backup.time)
