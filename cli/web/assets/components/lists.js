@@ -46,7 +46,7 @@ export function List({ stream, empty, show }) {
 }
 
 export const Table = ({ columns, children }) => html`
-  <div class="card table" tabindex="0">
+  <div class="card table" tabindex="0" role="region" aria-label="Table of ${columns.filter(Boolean).join(", ")}">
     <table>
       <thead><tr>${columns.map((name) => name && html`<th scope="col">${name}</th>`)}</tr></thead>
       <tbody>${children}</tbody>
