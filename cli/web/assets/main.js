@@ -8,6 +8,7 @@ import { connect, connection, useNamespace, useStream } from "/connection.js";
 import { html, useEffect, useErrorBoundary, useRef, visible } from "/html.js";
 import { finishLogin, logOut } from "/login.js";
 import { address, route } from "/route.js";
+import { Alerts } from "/views/alerts.js";
 import { Applications } from "/views/applications.js";
 import { Builds, Images } from "/views/images.js";
 import { Login } from "/views/login.js";
@@ -23,6 +24,7 @@ const VIEWS = [
   { name: "applications", title: "Applications", icon: "diagram", View: Applications },
   { name: "nodes", title: "Nodes", icon: "server", View: Nodes, kind: "Node" },
   { name: "network", title: "Network", icon: "network", View: Network, kind: "Node" },
+  { name: "alerts", title: "Alerts", icon: "warning", View: Alerts, kind: "Node" },
   { name: "images", title: "Images", icon: "layers", View: Images, kind: "Image" },
   { name: "builds", title: "Builds", icon: "prompt", View: Builds, kind: "Build" },
   { name: "resources", title: "Resources", icon: "list", View: Resources },

@@ -17,6 +17,7 @@ use crate::session::{Access, with_flags};
 use crate::stream::{Stream, error_text};
 
 mod apply;
+mod backups;
 mod cordon;
 mod delete;
 mod drain;
@@ -25,6 +26,7 @@ pub mod fix;
 mod restart;
 pub mod rollback;
 mod scale;
+mod silence;
 mod writes;
 
 /// All actions. Each also has an entry in `assets/components/actions.js`.
@@ -39,6 +41,8 @@ pub const ACTIONS: &[Action] = &[
     restart::ACTION,
     rollback::ACTION,
     scale::ACTION,
+    silence::SILENCE,
+    silence::UNSILENCE,
 ];
 
 /// Maximum number of YAML nodes in a text. It is parsed before the API server authorizes anything.
@@ -74,6 +78,12 @@ impl Prepared {
 
 /// Sends the preview of the action `name`, waits for the input `confirm`, and then makes the changes.
 pub async fn run(stream: &mut Stream) -> Result<()> {
+    match stream.text("name") {
+        "backUp" => return backups::back_up(stream).await,
+        "restore" => return backups::restore(stream).await,
+        _ => {}
+    }
+
     let Some(action) = ACTIONS.iter().find(|action| action.name == stream.text("name")) else {
         return message("there is no such action; reload the page");
     };

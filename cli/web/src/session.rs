@@ -123,7 +123,12 @@ impl Session {
 
     /// Whether the user is allowed a request now.
     pub async fn may(&self, access: &Access) -> Result<bool> {
-        let body = json!({"spec": {"resourceAttributes": access.0}});
+        self.is_allowed(json!({"resourceAttributes": access.0})).await
+    }
+
+    /// Returns the decision of an access review with this `spec`.
+    pub async fn is_allowed(&self, spec: Value) -> Result<bool> {
+        let body = json!({"spec": spec});
         Ok(self.review("authorization.k8s.io/v1/selfsubjectaccessreviews", body).await?["allowed"] == true)
     }
 

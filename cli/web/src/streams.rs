@@ -5,6 +5,8 @@ use kubectl::error::{Result, message};
 use crate::actions;
 use crate::stream::Stream;
 
+mod alerts;
+mod app_traffic;
 mod cluster;
 mod events;
 mod explanation;
@@ -15,6 +17,7 @@ mod object;
 mod revisions;
 mod table;
 mod terminal;
+mod volumes;
 
 /// Whether a stream reads input.
 pub fn has_input(name: &str) -> bool {
@@ -25,9 +28,12 @@ pub fn has_input(name: &str) -> bool {
 pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
     match name {
         "action" => actions::run(&mut stream).await,
+        "alerts" => stream.follow(|| alerts::read(&stream)).await,
         "applications" => cluster::follow(&stream, cluster::applications).await,
         "apps" => cluster::follow(&stream, cluster::apps).await,
+        "backups" => stream.follow(|| volumes::backups(&stream)).await,
         "builds" => cluster::follow(&stream, cluster::builds).await,
+        "disks" => stream.follow(|| volumes::disks(&stream)).await,
         "events" => stream.follow(|| events::read(&stream)).await,
         "history" => measurements::history(&stream).await,
         "images" => cluster::follow(&stream, cluster::images).await,
@@ -42,6 +48,7 @@ pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
         "offers" => stream.follow(|| object::offers(&stream)).await,
         "overview" => cluster::follow(&stream, cluster::overview).await,
         "pods" => cluster::follow(&stream, cluster::pods).await,
+        "requests" => stream.follow(|| app_traffic::read(&stream)).await,
         "revisions" => stream.follow(|| revisions::read(&stream)).await,
         "search" => cluster::follow(&stream, cluster::search).await,
         "secretValue" => stream.follow(|| object::secret_value(&stream)).await,
@@ -49,6 +56,7 @@ pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
         "table" => stream.follow(|| table::read(&stream)).await,
         "terminal" => terminal::run(&mut stream).await,
         "traffic" => measurements::traffic(&stream).await,
+        "volumes" => stream.follow(|| volumes::read(&stream)).await,
         "why" => explanation::why(&stream).await,
         _ => message(format!("there is no stream {name:?}; reload the page")),
     }

@@ -10,7 +10,8 @@ const OBJECT = `object/Deployment.apps/default/${NAME}`;
 const VIEWS = [
   ["", "deployment/stuck", "node-1"],
   ["applications", "shop.example.com"],
-  ["nodes", "What if it fails?"],
+  ["nodes", "What if it fails?", "Mounted volumes"],
+  ["alerts", "No receiver", "orlop alerts add"],
   ["network", "No node uses WireGuard"],
   ["images", "No images"],
   ["builds", "No builds"],
@@ -27,10 +28,17 @@ const VIEWS = [
   [`${OBJECT}/charts?range=10m`, "Memory"],
 ];
 
+/** Dialogs count too (Dokploy/dokploy#3986). */
 async function checkWidth({ page, problems }) {
   const boxes = page.locator("html, dialog");
   const excess = await boxes.evaluateAll((all) => Math.max(...all.map((it) => it.scrollWidth - it.clientWidth)));
   if (excess > 0) problems.push(`${page.url()} is ${excess} pixels too wide`);
+
+  // Text in a narrow column has one word per line.
+  const squeezed = await page.locator("main :is(p, td, dd, .reason)").evaluateAll((all) =>
+    all.filter((it) => it.innerText.length > 40 && it.offsetWidth > 0 && it.offsetWidth < 120).map((it) => it.innerText),
+  );
+  problems.push(...squeezed.map((text) => `${page.url()} has too little room for: ${text}`));
 }
 
 async function checkViews(tab) {

@@ -54,6 +54,39 @@ const DrainForm = ({ params, set }) =>
     `,
   );
 
+const SilenceForm = ({ params, set }) => html`
+  <label class="row">
+    <span>For</span>
+    <select value=${params.hours} onChange=${(event) => set({ hours: Number(event.target.value) })}>
+      ${[1, 4, 24, 168].map((hours) => html`<option value=${hours}>${count(hours, "hour")}</option>`)}
+    </select>
+  </label>
+`;
+
+function RestoreForm({ params: { backups, backup = "" }, set }) {
+  const isShared = backups.some((it) => it.cluster !== backups[0].cluster);
+  const option = ({ id, created, cluster }) =>
+    html`<option value=${id}>${new Date(created).toLocaleString()} (${id})${isShared && ` of ${cluster}`}</option>`;
+  return html`
+    <label class="row wrap">
+      <span>Backup</span>
+      <select value=${backup} onChange=${(event) => set({ backup: event.target.value })}>
+        <option value="">Newest</option>
+        ${backups.map(option)}
+      </select>
+    </label>
+  `;
+}
+
+/** Preview of a command that a server runs. */
+const commandPlan = ({ notes, steps }) => html`
+  ${notes.map((note) => html`<p>${capitalized(note)}</p>`)}
+  ${steps && html`
+    <details><summary>Steps</summary><ul class="evidence">${steps.map((step) => html`<li>${step}</li>`)}</ul></details>
+  `}
+  <p class="muted">Once confirmed, it continues if you close this page.</p>
+`;
+
 /** Actions of src/actions.rs, in the order of their buttons. `initial` gets the data of the stream `object`. */
 const ACTIONS = {
   scale: { label: "Scale", Form: ReplicasForm, initial: ({ object }) => ({ replicas: String(object.spec.replicas) }) },
@@ -66,6 +99,10 @@ const ACTIONS = {
   delete: { label: "Delete", isDestructive: true },
   apply: { label: "Apply YAML", confirm: "Apply", Form: YamlForm },
   fix: { label: "Apply fix" },
+  silence: { label: "Silence", Form: SilenceForm },
+  unsilence: { label: "End silence" },
+  backUp: { label: "Back up now", confirm: "Back up" },
+  restore: { label: "Restore", Form: RestoreForm, isDestructive: true },
 };
 
 const current = store();
@@ -139,7 +176,7 @@ function OpenDialog({ name, initial, title }) {
   const mayConfirm = !connection.use().outage && preview && !error && !isConfirmed;
   const isHarmful =
     isDestructive ||
-    preview?.plan.verdict === "Broken" ||
+    preview?.plan?.verdict === "Broken" ||
     preview?.risks.some((risk) => RISKS[risk].health === "problem");
   const keepOpen = (event) => (isEdited || isRunning) && event.preventDefault();
   return html`
@@ -164,7 +201,7 @@ function OpenDialog({ name, initial, title }) {
       <div class="row buttons">
         ${error && html`<button onClick=${() => set({})}>Plan again</button>`}
         <button disabled=${isRunning && !progress} onClick=${close}>
-          ${isRunning && progress ? "Stop" : "Cancel"}
+          ${isRunning && progress ? (preview.notes ? "Close" : "Stop") : "Cancel"}
         </button>
         <button class=${isHarmful ? "danger" : "primary"} disabled=${!mayConfirm} onClick=${confirm}>
           ${confirmLabel}
@@ -180,7 +217,7 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
   if (error) return html`<${Note} health="problem">${capitalized(error)}<//>`;
   if (isConfirmed) return html`<${Loading}>${progress ?? "Applying…"}<//>`;
   if (!preview) return html`<${Loading}>Trying it on a copy of the cluster…<//>`;
-  const { plan, objects, risks, command, evicted } = preview;
+  const { plan = {}, objects = [], risks, command, evicted } = preview;
   const unplanned = ({ object, method, isTried }) => {
     const trial = isTried ? "passed a dry run" : "not tried, because it needs an earlier change";
     return {
@@ -194,7 +231,9 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
     ${risks.map((risk) => RISKS[risk]).map(({ health, text }) => health && html`
       <${Note} health=${health}><strong>${text}</strong><//>
     `)}
-    <${Plan} plan=${{ ...plan, changes }} hasRisk=${risks.some((risk) => RISKS[risk].health)} />
+    ${preview.notes ? commandPlan(preview) : html`
+      <${Plan} plan=${{ ...plan, changes }} hasRisk=${risks.some((risk) => RISKS[risk].health)} />
+    `}
     ${evicted && html`
       <details>
         <summary>Cordons the node and evicts ${count(evicted.length, "pod")}</summary>

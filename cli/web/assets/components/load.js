@@ -1,4 +1,4 @@
-// Meters for the CPU and memory of nodes.
+// Meters for the CPU, memory and disk of nodes, and for volumes.
 
 import { useStream } from "/connection.js";
 import { bytes, cores } from "/format.js";
@@ -7,7 +7,7 @@ import { html } from "/html.js";
 /** Returns the usage of nodes by name. */
 export const useUsage = (nodes) => useStream("nodeUsage", { names: nodes.map((node) => node.id.name).sort() }).data;
 
-function Meter({ label, resource: { allocatable, requested }, used, format }) {
+export function Meter({ label, resource: { allocatable, requested = null }, used, format }) {
   const share = (value) => `${Math.round((100 * value) / allocatable)}%`;
   const isMeasured = typeof used === "number" && allocatable > 0;
   const hasRequests = requested !== null && allocatable > 0;

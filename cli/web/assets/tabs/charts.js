@@ -13,6 +13,7 @@ const POWERS_OF_TWO = Array.from({ length: 50 }, (_, power) => 2 ** power);
 
 const perSecond = (sum, step) => sum / step;
 const rate = (value) => `${number(value)}/s`;
+const latency = (seconds) => `${number(1000 * seconds)} ms`;
 /** Charts by the series of docs/guides/history.md. `derive` gets a sum, the seconds of its step, and its requests. */
 const CHARTS = [
   { series: "cpuCores", title: "CPU", format: cores },
@@ -29,14 +30,16 @@ const CHARTS = [
   {
     series: "requestSeconds",
     title: "Mean latency",
-    format: (value) => `${number(1000 * value)} ms`,
+    format: latency,
     derive: (sum, _, requests) => (requests ? sum / requests : null),
   },
+  ...["p50", "p95", "p99"].map((series) => ({ series, title: `Latency ${series}`, format: latency })),
 ];
 
-export function Charts({ id, offered }) {
+/** Charts of a `stream` with a history. `more` draws further parts of its data. */
+export function Charts({ id, offered, stream = "history", more }) {
   const range = [route.use().query.range, "1h"].find((it) => RANGES.has(it));
-  const history = useStream("history", { object: id, seconds: RANGES.get(range) });
+  const history = useStream(stream, { object: id, seconds: RANGES.get(range) });
   const revisions = useStream("revisions", offered.includes("revisions") && { object: id }).data ?? [];
   return html`
     <section aria-label="Charts">
@@ -49,6 +52,7 @@ export function Charts({ id, offered }) {
         <small class="row legend"><span class="progressing">Rollout</span><span class="problem">Restart</span></small>
       </div>
       <${Loaded} stream=${history} show=${(list) => html`<${History} list=${list} revisions=${revisions} />`} />
+      ${history.data && more?.(history.data)}
     </section>
   `;
 }

@@ -2,9 +2,9 @@
 
 import { Empty, Mark, ObjectLink } from "/components/basics.js";
 import { Filter, List } from "/components/lists.js";
-import { Load, useUsage } from "/components/load.js";
+import { Load, Meter, useUsage } from "/components/load.js";
 import { useNamespace, useStream } from "/connection.js";
-import { capitalized, count } from "/format.js";
+import { bytes, capitalized, count } from "/format.js";
 import { html } from "/html.js";
 import { objectAddress, usePaging } from "/route.js";
 
@@ -14,10 +14,13 @@ export function Nodes() {
   const namespace = useNamespace();
   const stream = useStream("nodes", { namespace, ...usePaging() });
   const usage = useUsage(stream.data?.items ?? []);
+  const disks = useStream("disks", {}).data;
   const show = ({ items }) =>
     html`
       <div class="tiles">
-        ${items.map((node) => html`<${Node} key=${node.id.name} node=${node} usage=${usage} namespace=${namespace} />`)}
+        ${items.map((node) => html`
+          <${Node} key=${node.id.name} node=${node} usage=${usage} disks=${disks} namespace=${namespace} />
+        `)}
       </div>
     `;
   return html`
@@ -30,7 +33,19 @@ export function Nodes() {
   `;
 }
 
-function Node({ node, usage, namespace }) {
+function Disk({ node: { id, disk }, disks }) {
+  const sizes = disks?.volumes && disk.claims?.map((claim) => disks.volumes[claim] ?? 0);
+  const volumes = sizes ? bytes(sizes.reduce((sum, size) => sum + size, 0)) : "unknown";
+  const used = disks?.nodes[`/${id.name}`];
+  return html`
+    <div>
+      <${Meter} label="Disk" resource=${{ allocatable: disk.capacity }} used=${used} format=${bytes} />
+      <small>Mounted volumes ${volumes} · images ${bytes(Math.max(disk.images, 0))}</small>
+    </div>
+  `;
+}
+
+function Node({ node, usage, disks, namespace }) {
   const { id, health, message, detail, workloads } = node;
   const chip = ([id, health, pods]) =>
     html`<${ObjectLink} id=${id}><${Mark} health=${health} />${id.name}${pods > 1 && ` ×${pods}`}<//>`;
@@ -43,6 +58,7 @@ function Node({ node, usage, namespace }) {
       </div>
       ${message && html`<small class="tinted ${health}">${capitalized(message)}</small>`}
       <${Load} node=${node} usage=${usage} />
+      <${Disk} node=${node} disks=${disks} />
       <p class="chips">
         ${workloads?.slice(0, MAX_WORKLOADS).map(chip)}
         ${workloads?.length > MAX_WORKLOADS && html`<small>and ${workloads.length - MAX_WORKLOADS} more</small>`}

@@ -37,7 +37,7 @@ pub struct State {
     pub(super) test: TestResult,
 }
 
-/// One occurrence of a root cause.
+/// One occurrence of a root cause. The view Alerts of the web page reads its JSON.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Alert {

@@ -1,0 +1,57 @@
+//! Actions that create a backup, and give a claim or an App the data of one. They are commands that a server runs, and
+//! no writes.
+
+use admin::backup::remote;
+use explain_types::shell::quote;
+use explain_types::{ObjectId, Risk};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kubectl::error::{Result, message};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::stream::{Stream, decode};
+
+/// Creates a backup after the confirmation.
+pub async fn back_up(stream: &mut Stream) -> Result<()> {
+    let note = "This backs up the whole cluster. Writes to each volume wait for a moment.";
+    confirm_and_run(stream, vec!["create".to_owned()], json!({"risks": [], "notes": [note]})).await
+}
+
+/// Restores the data of `object` from `backup`, or from the default one, after the confirmation of the plan.
+pub async fn restore(stream: &mut Stream) -> Result<()> {
+    let id: ObjectId = decode(&stream.params["object"])?;
+    let target = format!("{}/{}", if id.is::<PersistentVolumeClaim>() { "pvc" } else { "app" }, id.name);
+    let cli = stream.session.cli(&id.namespace);
+    let (plan, used, arguments) = remote::plan_restore(&cli, &target, stream.text("backup")).await?;
+
+    let mut notes = vec![used];
+    let lost = "loses what was written since this backup, and its services stop for the switch";
+    notes.extend(plan.data_loss.iter().map(|it| format!("volume {} {lost}", it.object.name)));
+    notes.extend(plan.warnings);
+    let risks = Vec::from_iter((!plan.data_loss.is_empty()).then_some(Risk::DeletesData));
+    let steps: Vec<String> = plan.steps.into_iter().map(|step| step.message).collect();
+    confirm_and_run(stream, arguments, json!({"risks": risks, "notes": notes, "steps": steps})).await
+}
+
+async fn confirm_and_run(stream: &mut Stream, arguments: Vec<String>, mut preview: Value) -> Result<()> {
+    let words: Vec<String> = arguments.iter().filter(|word| *word != "--").map(|word| quote(word)).collect();
+    preview["command"] = format!("orlop backup {}{}", words.join(" "), stream.session.flags).into();
+    stream.output.send(&json!({"preview": preview})).await;
+    if stream.input.recv().await != Some(json!("confirm")) {
+        return message("nothing was changed");
+    }
+
+    // The server stops a command whose connection ends. Neither a closed tab nor a slow one may cause that.
+    let cli = stream.session.cli("");
+    let (sender, mut progress) = watch::channel(String::new());
+    let command = tokio::spawn(async move {
+        let mut report = move |line: &str| sender.send_modify(|last| line.clone_into(last));
+        remote::run(&cli, &arguments, &mut report).await
+    });
+
+    while progress.changed().await.is_ok() {
+        let line = progress.borrow_and_update().clone();
+        stream.output.send(&json!({"progress": line})).await;
+    }
+    command.await.map_err(admin::local_error)?.map(drop)
+}
