@@ -23,7 +23,7 @@ pub use self::lifecycle::{RESTARTED_AT, STOPPED, is_stopped, restart, stop};
 pub use self::locations::{Location, overlap, stops_first, written_locations, written_mounts};
 pub use self::objects::{
     ObjectId, WorkloadKind, desired_object, digest, entry_digest, is_headless, job_name, keep_live_fields,
-    owning_app,
+    owning_app, template_owner,
 };
 pub use self::one_shots::{JobInputs, as_job, has_completed};
 pub use self::running::{KeptService, LostRevision, refers_to};

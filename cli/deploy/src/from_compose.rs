@@ -125,7 +125,10 @@ pub async fn draft(
 async fn confirm_access(deployment: &mut Deployment<'_>, draft: &Draft, service: Option<&str>) -> Result<()> {
     let mut objects = draft.spec.objects.clone();
     if let Some(label) = service.map(service_label) {
-        objects.retain(|object| object["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == label);
+        objects.retain(|object| {
+            api_typed::app::template_owner(object)["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL]
+                == label
+        });
     }
     access::confirm(deployment, &objects).await
 }

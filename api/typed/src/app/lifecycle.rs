@@ -47,6 +47,14 @@ pub(super) fn remove_pods(object: &mut Map<String, Value>, kind: WorkloadKind) {
     }
 }
 
+/// Changes the object for a stopped CronJob so that it starts no runs.
+pub(super) fn suspend(object: &mut Map<String, Value>) {
+    let spec = child(object, "spec");
+    spec.insert("suspend".into(), true.into());
+    // No date matches. A start then changes the schedule, so the runs in between are not made up for.
+    spec.insert("schedule".into(), "0 0 31 2 *".into());
+}
+
 fn set_annotations(entry: &mut Value, stopped: &Value, restarted_at: &Value) {
     annotate(entry, STOPPED, stopped);
     if let Some(template) = entry.pointer_mut("/spec/template") {
@@ -71,16 +79,20 @@ fn annotate(object: &mut Value, name: &str, value: &Value) {
 // === impl AppSpec ===
 
 impl AppSpec {
-    /// Returns a stopped workload that is no Job. Other workloads and routes may fail only because they need it.
+    /// Returns a stopped workload that is no Job or CronJob. Other workloads and routes may fail only because they need it.
     pub fn stopped_server(&self) -> Option<ObjectId> {
-        self.objects.iter().filter(|entry| is_stopped(entry)).map(ObjectId::of).find(|id| !id.is_job())
+        self.objects
+            .iter()
+            .filter(|entry| is_stopped(entry))
+            .map(ObjectId::of)
+            .find(|id| !id.is_job() && !id.is_cron_job())
     }
 
     /// Copies the stops and restarts of the revision that runs, so that they are no change.
     pub fn keep_stops_and_restarts(&mut self, running: &AppSpec) {
         for entry in &mut self.objects {
             let id = ObjectId::of(entry);
-            let Some(current) = id.workload_kind().and_then(|_| running.entry(&id)) else { continue };
+            let Some(current) = running.entry(&id).filter(|_| id.has_pods()) else { continue };
             let restarted_at = &current["spec"]["template"]["metadata"]["annotations"][RESTARTED_AT];
             set_annotations(entry, &current["metadata"]["annotations"][STOPPED], restarted_at);
         }
@@ -116,6 +128,14 @@ mod tests {
         let daemons = stopped(entry("DaemonSet"));
         assert_eq!(daemons["spec"]["template"]["spec"]["nodeSelector"], json!({STOPPED: "true"}));
         assert!(daemons["spec"]["replicas"].is_null());
+    }
+
+    #[test]
+    fn stopped_cron_job_is_suspended() {
+        let entry = json!({"apiVersion": "batch/v1", "kind": "CronJob", "spec": {"schedule": "@daily"}});
+        let spec = &stopped(entry)["spec"];
+        assert_eq!(spec["suspend"], true);
+        assert_ne!(spec["schedule"], "@daily");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use api::json::fields::{items, text};
 use api::quantity::Quantity;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -79,6 +79,16 @@ impl ObjectId {
         self.workload_kind() == Some(WorkloadKind::Job)
     }
 
+    /// Returns whether it is a CronJob. That is no workload, because a revision does not wait for its pods.
+    pub fn is_cron_job(&self) -> bool {
+        self.is(CronJob::GROUP, CronJob::KIND)
+    }
+
+    /// Returns whether it is a workload or a CronJob.
+    pub fn has_pods(&self) -> bool {
+        self.workload_kind().is_some() || self.is_cron_job()
+    }
+
     /// Returns the kind of a workload, or `None` for any other object.
     pub fn workload_kind(&self) -> Option<WorkloadKind> {
         match (self.group.as_str(), self.kind.as_str()) {
@@ -109,6 +119,12 @@ pub fn entry_digest(entry: &Value) -> String {
     let mut digest = digest(if ObjectId::of(entry).is_job() { &entry["spec"]["template"] } else { entry });
     digest.truncate(32);
     digest
+}
+
+/// Returns the part of an entry that has its pod template in `spec.template`: the `jobTemplate` of a CronJob, or else
+/// the entry itself.
+pub fn template_owner(entry: &Value) -> &Value {
+    entry.pointer("/spec/jobTemplate").unwrap_or(entry)
 }
 
 /// Returns the name of the Job that a revision creates for the entry with this name.
@@ -148,7 +164,12 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
     child(metadata, "labels").insert(APP_LABEL.into(), app.name().into());
     let annotations = child(metadata, "annotations");
     annotations.insert(APPLIED_DIGEST.into(), entry_digest(entry).into());
-    let Some(kind) = id.workload_kind() else { return object.into() };
+    let Some(kind) = id.workload_kind() else {
+        if id.is_cron_job() && lifecycle::is_stopped(entry) {
+            lifecycle::suspend(&mut object);
+        }
+        return object.into();
+    };
     annotations.remove(APPLIED_REPLICAS);
     if let Some(replicas) = entry["spec"]["replicas"].as_i64() {
         annotations.insert(APPLIED_REPLICAS.into(), replicas.to_string().into());

@@ -4,7 +4,10 @@ use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{App, AppSpec, AppStatus, DEPENDS_ON, ObjectId, Revision, STOPPED, Workload, entry_digest, stop};
+use super::{
+    App, AppSpec, AppStatus, DEPENDS_ON, ObjectId, Revision, STOPPED, Workload, entry_digest, stop,
+    template_owner,
+};
 use crate::object::Object as _;
 
 /// Service that an automatic rollback has left at a later revision than its target.
@@ -116,7 +119,8 @@ impl AppSpec {
 
         for object in &later.objects {
             let id = ObjectId::of(object);
-            let is_used_by = |entry: &Value| refers_to(&entry["spec"]["template"]["spec"], &id.name);
+            let is_used_by =
+                |entry: &Value| refers_to(&template_owner(entry)["spec"]["template"]["spec"], &id.name);
             let is_input =
                 id.is_claim() || ["ConfigMap", "Secret", "ServiceAccount"].iter().any(|it| id.is("", it));
             let is_shared = || self.objects.iter().any(|other| !is_own(other) && is_used_by(other));

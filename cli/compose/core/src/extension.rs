@@ -41,6 +41,14 @@ pub(crate) struct ServiceExtension {
     /// In seconds.
     pub idle: Option<u32>,
     pub renews_volumes: bool,
+    pub schedule: Option<Schedule>,
+}
+
+/// Times at which a service runs.
+pub(crate) struct Schedule {
+    pub cron: String,
+    /// `None` is UTC.
+    pub time_zone: Option<String>,
 }
 
 #[derive(Default)]
@@ -89,7 +97,7 @@ pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
 
 pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExtension {
     let key = Key::of(service).at(EXTENSION);
-    check_keys(cx, &key, &["host", "idle", "port", "renewAnonVolumes"]);
+    check_keys(cx, &key, &["host", "idle", "port", "renewAnonVolumes", "schedule", "timeZone"]);
     let host = key.at("host");
     let hosts = if host.items().is_empty() { vec![host] } else { host.items() };
     let expected = "a hostname, such as shop.example.com";
@@ -99,7 +107,20 @@ pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExte
         idle: duration(cx, &key.at("idle"), 1),
         renews_volumes: scalar(cx, &key.at("renewAnonVolumes"), "true or false", |text| text.parse().ok())
             == Some(true),
+        schedule: schedule(cx, &key),
     }
+}
+
+fn schedule(cx: &mut Context<'_>, key: &Key<'_>) -> Option<Schedule> {
+    let cron = |text: &str| (api::cron::check(text).is_ok() && !text.contains("TZ")).then(|| text.to_owned());
+    let cron = scalar(cx, &key.at("schedule"), "five fields of cron, such as \"0 3 * * *\", or @daily", cron);
+    let zone = |text: &str| api::cron::time_zone(text).map(|_| text.to_owned());
+    let time_zone = scalar(cx, &key.at("timeZone"), "a time zone, such as Europe/Berlin", zone);
+
+    if time_zone.is_some() && !key.at("schedule").is_set() {
+        cx.refuse(&key.at("timeZone"), "applies only to a schedule; add one, or set the variable TZ");
+    }
+    Some(Schedule { cron: cron?, time_zone })
 }
 
 pub(crate) fn of_volume(cx: &mut Context<'_>, volume: &Key<'_>) -> VolumeExtension {

@@ -61,7 +61,8 @@ pub fn operate(
     now: &str,
 ) -> Result<AppSpec, OperationError> {
     let workloads = running.workloads()?;
-    let all: Vec<&str> = workloads.iter().map(|workload| workload.service).collect();
+    let scheduled = running.objects.iter().filter_map(scheduled_service);
+    let all: Vec<&str> = workloads.iter().map(|workload| workload.service).chain(scheduled).collect();
     let labels: Vec<String> = names.iter().map(|name| service_label(name)).collect();
     let named: BTreeSet<&str> = labels.iter().map(String::as_str).collect();
     if let Some(unknown) = named.iter().find(|name| !all.contains(*name)) {
@@ -101,6 +102,13 @@ pub fn operate(
     let mut spec = AppSpec { rollback_to: None, ..running.clone() };
     for entry in &mut spec.objects {
         let id = ObjectId::of(entry);
+        if scheduled_service(entry).is_some_and(|service| affected.contains(service)) {
+            match operation {
+                Operation::Stop => app::stop(entry, BY_COMMAND),
+                Operation::Start | Operation::Restart => app::restart(entry, now),
+            }
+        }
+
         let Some(workload) = workloads.iter().find(|workload| workload.id == id) else { continue };
         let is_named = named.contains(workload.service);
         let runs_again = (is_named || named.is_empty()) && runs_of(app, entry).is_some_and(has_ended);
@@ -115,6 +123,13 @@ pub fn operate(
         }
     }
     Ok(spec)
+}
+
+/// Returns the service of an entry that is a CronJob.
+fn scheduled_service(entry: &Value) -> Option<&str> {
+    let metadata = &entry["metadata"];
+    let service = metadata["labels"][app::SERVICE_LABEL].as_str().or(metadata["name"].as_str());
+    service.filter(|_| ObjectId::of(entry).is_cron_job())
 }
 
 /// Stops a Job that a rollback has not run, and returns whether the entry is one. Otherwise a revision that only keeps

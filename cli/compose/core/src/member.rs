@@ -7,7 +7,7 @@ use api_typed::object::Object as _;
 use compose_model::Service;
 
 use crate::context::{Context, Key};
-use crate::extension::{self, EXTENSION};
+use crate::extension::{self, EXTENSION, Schedule};
 use crate::inputs::Image;
 use crate::ports::{self, GATEWAY_PORTS, Ports, TCP};
 
@@ -25,6 +25,7 @@ pub(crate) struct Member<'a> {
     pub idle: Option<u32>,
     /// Whether each new pod gets its anonymous volumes from the image.
     pub renews_volumes: bool,
+    pub schedule: Option<Schedule>,
 }
 
 /// Returns all services by name, with their ports and hosts.
@@ -36,9 +37,9 @@ pub(crate) fn members<'a>(
     for (name, service) in &cx.project.services {
         let image = images.remove(name.as_str()).unwrap_or_default();
         let ports = ports::of(cx, service, &image);
-        let extension::ServiceExtension { hosts, port, idle, renews_volumes } =
+        let extension::ServiceExtension { hosts, port, idle, renews_volumes, schedule } =
             extension::of_service(cx, service);
-        let member = Member { service, image, ports, hosts, http_port: port, idle, renews_volumes };
+        let member = Member { service, image, ports, hosts, http_port: port, idle, renews_volumes, schedule };
         members.insert(name.as_str(), member);
     }
     apply_options(cx, &mut members);

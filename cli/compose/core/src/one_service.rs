@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::json::fields::items;
-use api_typed::app::SERVICE_LABEL;
+use api_typed::app::{SERVICE_LABEL, template_owner};
 use compose_model::Project;
 
 use crate::inputs::{Inputs, Options};
@@ -24,7 +24,7 @@ pub fn service_requirements(
 ) -> Result<Requirements, Refused> {
     // Without inputs, the objects have the references of the requirements.
     let spec = translate(project, options, &Inputs::default())?.spec;
-    let templates = spec.objects.iter().map(|object| &object["spec"]["template"]);
+    let templates = spec.objects.iter().map(|object| &template_owner(object)["spec"]["template"]);
     let own =
         templates.filter(|template| template["metadata"]["labels"][SERVICE_LABEL] == service_label(service));
     let parts = own

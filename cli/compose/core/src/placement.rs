@@ -8,7 +8,7 @@ use api::component::platform::go_arch;
 use api::component::resources::{ResourceKind, is_extended};
 use api::component::storage::SELECTED_NODE;
 use api_typed::annotations::SAME_NODE_AS;
-use api_typed::app::{APP_LABEL, Location, written_locations};
+use api_typed::app::{APP_LABEL, Location, template_owner, written_locations};
 use api_typed::component::amounts;
 use api_typed::node::{is_node_ready, taints};
 use api_typed::object::Object as _;
@@ -221,7 +221,7 @@ fn previous_node<'a>(cx: &Context<'a>, template: &Template) -> Option<&'a str> {
     // A renamed service is recognized by its paths.
     let has_path =
         |location: &Location| matches!(location, Location::Host(path) if template.host_paths.contains(path));
-    let mut entries = cx.inputs.cluster.previous_objects();
+    let mut entries = cx.inputs.cluster.previous_objects().map(template_owner);
     let own = Some(template.previous(cx)).filter(|entry| !entry.is_null());
     let entry = own.or_else(|| entries.find(|entry| written_locations(entry).iter().any(has_path)))?;
     entry["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME].as_str()

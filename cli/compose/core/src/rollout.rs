@@ -1,4 +1,4 @@
-//! Deployments, StatefulSets, DaemonSets and Jobs: in which order and how their pods are replaced.
+//! Deployments, StatefulSets, DaemonSets, Jobs and CronJobs: in which order and how their pods are replaced.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::anonymous;
 use crate::container::health::{self, Healthcheck};
 use crate::context::{Context, Key, seconds};
-use crate::extension::ProjectExtension;
+use crate::extension::{ProjectExtension, Schedule};
 use crate::lifecycle::RESTARTS_AFTER;
 use crate::names::service_label;
 use crate::placement::Templates;
@@ -210,9 +210,25 @@ fn add_workload<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template:
     if !is_replaced {
         spec["template"] = previous.clone();
     }
+    let (kind, spec) = match (&workload.main.schedule, workload.kind) {
+        (Some(schedule), Kind::Job { .. }) => (("batch/v1", "CronJob"), cron_job(schedule, &spec)),
+        _ => (kind, spec),
+    };
     let object = json!({"metadata": {"labels": selector, "annotations": annotations}, "spec": spec});
     cx.add(&key, kind, &workload.name, object);
     is_replaced
+}
+
+/// Returns the `spec` of a CronJob whose Jobs have the `spec` `job`.
+fn cron_job(schedule: &Schedule, job: &Value) -> Value {
+    json!({
+        "schedule": schedule.cron,
+        "timeZone": schedule.time_zone,
+        "concurrencyPolicy": "Forbid",
+        "successfulJobsHistoryLimit": 3,
+        "failedJobsHistoryLimit": 1,
+        "jobTemplate": {"spec": job},
+    })
 }
 
 /// Returns the `spec` of a StatefulSet, without its pod template.

@@ -99,7 +99,7 @@ impl Selected {
         let mut spec = if self.is_all() { translated } else { self.merge(running, translated) };
         spec.keep_stops_and_restarts(running);
 
-        for entry in spec.objects.iter_mut().filter(|entry| ObjectId::of(entry).workload_kind().is_some()) {
+        for entry in spec.objects.iter_mut().filter(|entry| ObjectId::of(entry).has_pods()) {
             // The number of pods of a Job changes only with a new run.
             let is_scaled = entry["metadata"]["annotations"][WAIT_FOR] == "started"
                 && running

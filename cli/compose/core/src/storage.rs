@@ -7,6 +7,7 @@ use api::json::fields::items;
 use api::names::is_dns1123_subdomain;
 use api::quantity::Quantity;
 use api_typed::annotations::AUTO_EXPAND;
+use api_typed::app::template_owner;
 use api_typed::backup::EXCLUDE;
 use api_typed::object::Object as _;
 use api_typed::replication::{FAILOVER, REPLICATE};
@@ -378,8 +379,10 @@ fn data<'a>(
     let image = match first {
         // The image is no longer needed, but dropping it would replace the pods. It exists while a revision has it.
         Some(first) if uses.policy.is_some() => {
-            let mut volumes =
-                cluster.previous_objects().flat_map(|it| items(&it["spec"]["template"]["spec"]["volumes"]));
+            let mut volumes = cluster
+                .previous_objects()
+                .map(template_owner)
+                .flat_map(|it| items(&it["spec"]["template"]["spec"]["volumes"]));
             volumes.any(|volume| volume["image"]["reference"] == first).then(|| first.to_owned())
         }
         Some(first) if current.is_some_and(|current| digest(current) != digest(first)) => {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::annotations::CONTAINER_OPTIONS;
-use api_typed::app::{RESTARTED_AT, SERVICE_LABEL};
+use api_typed::app::{RESTARTED_AT, SERVICE_LABEL, template_owner};
 use api_typed::awaited_ports::AWAITED_PORTS;
 use api_typed::container_options::PodOptions;
 use serde_json::{Value, json};
@@ -53,10 +53,10 @@ pub(crate) fn without_hints(template: &Value) -> Value {
 // === impl Template ===
 
 impl Template {
-    /// Returns the workload that the App has for the same service, or null.
+    /// Returns the workload that the App has for the same service, or null. Of a CronJob, it is the `jobTemplate`.
     pub fn previous<'a>(&self, cx: &Context<'a>) -> &'a Value {
         let service = json!(self.labels.get(SERVICE_LABEL));
-        let mut objects = cx.inputs.cluster.previous_objects();
+        let mut objects = cx.inputs.cluster.previous_objects().map(template_owner);
         let found = objects.find(|it| it["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == service);
         found.unwrap_or(&Value::Null)
     }

@@ -4,7 +4,7 @@ use api::registry::ResourceRegistry;
 use api_typed::annotations::{
     ALL_PORTS, AUTO_EXPAND, CONTAINER_OPTIONS, DNS_ALIASES, DOCKER_DNS, IDLE_AFTER, SAME_NODE_AS,
 };
-use api_typed::app::{AppSpec, DEPENDS_ON};
+use api_typed::app::{AppSpec, DEPENDS_ON, template_owner};
 use api_typed::replication::{FAILOVER, REPLICATE};
 use compose_model::Project;
 use serde_json::{Value, json};
@@ -135,7 +135,9 @@ fn validate(cx: &mut Context<'_>) {
 fn explain_plain(cx: &mut Context<'_>, has_unknown_images: bool) {
     let is_used = |cx: &Context<'_>, annotation: &str| {
         let has = |metadata: &Value| metadata["annotations"][annotation].is_string();
-        cx.objects.values().any(|(it, _)| has(&it["metadata"]) || has(&it["spec"]["template"]["metadata"]))
+        cx.objects
+            .values()
+            .any(|(it, _)| has(&it["metadata"]) || has(&template_owner(it)["spec"]["template"]["metadata"]))
     };
     let key = Key::default();
     for (annotation, meaning) in ONLY_IN_ORLOP {

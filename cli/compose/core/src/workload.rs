@@ -11,6 +11,9 @@ use crate::extension::EXTENSION;
 use crate::member::Member;
 use crate::names::{object_name, service_label};
 
+/// Number of retries of a scheduled run with `restart: on-failure`. A run that never ends would prevent all later ones.
+const SCHEDULED_RETRIES: i32 = 6;
+
 /// The services of one pod template.
 pub(crate) struct Workload<'m, 'a> {
     /// Name of the objects.
@@ -29,6 +32,7 @@ pub(crate) struct Workload<'m, 'a> {
 pub(crate) enum Kind {
     Deployment,
     DaemonSet,
+    /// With a schedule, it is the template of a CronJob.
     Job {
         /// Whether the rollout waits for its end. Otherwise it may run forever.
         awaited: bool,
@@ -67,6 +71,7 @@ pub(crate) fn plan<'m, 'a>(
             let message = format!("differs from {other} only in case or punctuation; rename one of them");
             cx.refuse(&Key::of(main.service), message);
         }
+        check_schedule(cx, main);
         if owners.get(name) != Some(name) {
             check_joining(cx, main.service);
             continue;
@@ -129,6 +134,30 @@ fn check_joining(cx: &mut Context<'_>, service: &Service) {
     }
 }
 
+/// Refuses a schedule for a service that must keep running.
+fn check_schedule(cx: &mut Context<'_>, member: &Member<'_>) {
+    let service = member.service;
+    let is_global = service.deploy.as_ref().is_some_and(|it| it.mode.as_deref() == Some("global"));
+    let obstacles = [
+        (!service.ports.is_empty() || !service.expose.is_empty(), "have ports"),
+        (!member.hosts.is_empty(), "have a host"),
+        (has_dependents(cx, service), "have services that depend on it"),
+        (joined_service(service).is_some(), "use the network of another service"),
+        (is_global, "be global"),
+    ];
+
+    for (_, obstacle) in obstacles.iter().filter(|(applies, _)| *applies && member.schedule.is_some()) {
+        let message = format!(
+            "a service that runs on a schedule cannot {obstacle}; give the schedule to a service of its own"
+        );
+        cx.refuse(&Key::of(service).at(EXTENSION).at("schedule"), message);
+    }
+}
+
+fn has_dependents(cx: &Context<'_>, service: &Service) -> bool {
+    cx.project.services.values().any(|other| other.depends_on.contains_key(&service.name))
+}
+
 fn is_awaited(cx: &Context<'_>, service: &Service) -> bool {
     let mut dependencies =
         cx.project.services.values().filter_map(|other| other.depends_on.get(&service.name));
@@ -166,10 +195,19 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
     }
     let restart = restart(cx, service);
     let awaited = mode.ends_with("-job") || is_awaited(cx, service);
-    let has_dependents =
-        cx.project.services.values().any(|other| other.depends_on.contains_key(&service.name));
+    let has_dependents = has_dependents(cx, service);
     let kind = match restart {
         _ if service.replicas() == 0 => Kind::Deployment,
+        Restart::Always if member.schedule.is_some() => {
+            cx.warn(
+                &key.at("restart"),
+                "is ignored with a schedule; to repeat a failed run, write on-failure",
+            );
+            Kind::Job { awaited: true, retries: Some(0) }
+        }
+        Restart::OnFailure(retries) if member.schedule.is_some() => {
+            Kind::Job { awaited: true, retries: retries.or(Some(SCHEDULED_RETRIES)) }
+        }
         Restart::Always if awaited => {
             cx.warn(&key.at("restart"), "the service must complete, so it is restarted only after a failure");
             Kind::Job { awaited, retries: None }
@@ -182,7 +220,7 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
         _ => Kind::Deployment,
     };
     let is_job = matches!(kind, Kind::Job { .. });
-    if is_job && (is_shared || !member.hosts.is_empty()) {
+    if is_job && member.schedule.is_none() && (is_shared || !member.hosts.is_empty()) {
         cx.refuse(&key, "must complete, so it can neither have a host nor share its network; use another service for that");
     }
     if is_job && key.at("deploy").at("update_config").is_set() {

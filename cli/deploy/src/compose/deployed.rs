@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 
 use api::json::fields::items;
-use api_typed::app::{APP_LABEL, App, AppSpec, ObjectId, SERVICE_LABEL};
+use api_typed::app::{APP_LABEL, App, AppSpec, ObjectId, SERVICE_LABEL, template_owner};
 use api_typed::object::Object as _;
 use clap::Args;
 use client::params::ListParams;
@@ -68,8 +68,8 @@ pub fn is_one_off(pod: &Value) -> bool {
 
 /// Returns the pod templates of a revision.
 pub fn templates(spec: &AppSpec) -> impl Iterator<Item = &Value> {
-    let workloads = spec.objects.iter().filter(|entry| ObjectId::of(entry).workload_kind().is_some());
-    workloads.map(|entry| &entry["spec"]["template"])
+    let workloads = spec.objects.iter().filter(|entry| ObjectId::of(entry).has_pods());
+    workloads.map(|entry| &template_owner(entry)["spec"]["template"])
 }
 
 /// Returns the pod template that has a service.

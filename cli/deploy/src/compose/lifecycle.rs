@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use api::component::json::is_terminal;
 use api::json::fields::{entries, text};
-use api_typed::app::{App, STOPPED, Workload, WorkloadState};
+use api_typed::app::{App, ObjectId, STOPPED, Workload, WorkloadState, is_stopped};
 use clap::Args;
 use compose_core::{BY_COMMAND, Operation};
 use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::CronJob;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use serde_json::Value;
 
@@ -97,6 +98,8 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
     };
     let limit = TIMEOUT
         .saturating_add(Duration::from_secs(stopped.iter().filter_map(grace_period).max().unwrap_or(0)));
+    let cron_jobs = written.spec.objects.iter().filter(|it| is_stopped(it) && ObjectId::of(it).is_cron_job());
+    let cron_jobs: Vec<&str> = cron_jobs.map(|entry| text(&entry["metadata"]["name"])).collect();
     let start = Instant::now();
     let argument = target.argument();
 
@@ -115,17 +118,29 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
             })
         };
         let remaining = stopped.iter().find(|&it| !is_applied(it) || pods.iter().any(|pod| runs(pod, it)));
+        let remaining = remaining.map(|it| it.service).or(first_unsuspended(target, &cron_jobs).await?);
         let Some(remaining) = remaining else { break };
-        ensure!(
-            start.elapsed() < limit,
-            "{} has not stopped yet; see `orlop why {argument}`",
-            remaining.service
-        );
+        ensure!(start.elapsed() < limit, "{remaining} has not stopped yet; see `orlop why {argument}`");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     stopped.iter().for_each(|workload| print_result(&format!("{} is stopped", workload.service)));
+    for name in cron_jobs {
+        print_result(&format!("{name} starts no more runs; one that has begun goes on"));
+    }
     Ok(())
+}
+
+/// Returns the first of some CronJobs that can still start a run.
+async fn first_unsuspended<'a>(target: &Target, names: &[&'a str]) -> Result<Option<&'a str>> {
+    for &name in names {
+        let found = target.client.get_opt::<CronJob>(Some(&target.namespace), name).await;
+        let found = found.with_context(|| format!("cannot read the CronJob {name}"))?;
+        if found.is_some_and(|it| it.spec.suspend != Some(true)) {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns whether a pod belongs to a workload, and has not ended.

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::json::is_terminal;
 use api::json::fields::items;
-use api_typed::app::{APP_LABEL, AppSpec, ObjectId, SERVICE_LABEL, is_stopped};
+use api_typed::app::{APP_LABEL, AppSpec, ObjectId, SERVICE_LABEL, is_stopped, template_owner};
 use api_typed::object::Object as _;
 use clap::{Args, ValueEnum};
 use client::core::object::RestMapping;
@@ -110,17 +110,24 @@ fn rows<'a>(spec: &'a AppSpec, pods: &'a [Value], deployments: &[Value], now: Ti
             let record = deployment.and_then(|it| it["metadata"]["annotations"][SCALED_TO_ZERO].as_str());
             let stops = |entry: &Value| is_stopped(entry) && has_container(&entry["spec"]["template"]);
             let has_row = pods.iter().any(|pod| !is_one_off(pod) && has_container(pod));
-            let (state, status) = if !has_row && spec.objects.iter().any(stops) {
-                (State::Exited, "Stopped")
-            } else if pods.iter().any(is_replica) || spec.objects.iter().any(is_job) {
-                continue;
-            } else if ScaledToZero::of(replicas, record).is_some() {
-                (State::Idle, "Idle (the next request starts it)")
-            } else if replicas == Some(0) {
-                continue;
-            } else {
-                (State::Missing, "No pod")
-            };
+            let cron_job = spec.objects.iter().find(|entry| {
+                ObjectId::of(entry).is_cron_job() && has_container(&template_owner(entry)["spec"]["template"])
+            });
+            let scheduled = cron_job.map(|it| format!("Scheduled ({})", text_at(it, "/spec/schedule")));
+            let (state, status) =
+                if cron_job.is_some_and(is_stopped) || !has_row && spec.objects.iter().any(stops) {
+                    (State::Exited, "Stopped")
+                } else if pods.iter().any(is_replica) || spec.objects.iter().any(is_job) {
+                    continue;
+                } else if let Some(scheduled) = &scheduled {
+                    (State::Idle, scheduled.as_str())
+                } else if ScaledToZero::of(replicas, record).is_some() {
+                    (State::Idle, "Idle (the next request starts it)")
+                } else if replicas == Some(0) {
+                    continue;
+                } else {
+                    (State::Missing, "No pod")
+                };
             rows.push(Row { state, status: status.to_owned(), ..row(spec, template, container, now) });
         }
     }

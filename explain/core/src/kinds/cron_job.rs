@@ -23,6 +23,9 @@ const DEADLINE: &str = "spec.jobTemplate.spec.activeDeadlineSeconds";
 pub fn explain(cx: &Context<'_>, cron_job: &CronJob) -> ExplainResult {
     let id = ObjectId::of(cron_job);
     let spec = &cron_job.spec;
+    if spec.suspend == Some(true) && cron_job.annotation(api_typed::app::STOPPED).is_some() {
+        return Ok(vec![Finding::healthy("Stopped", id, "was stopped with orlop compose stop")]);
+    }
     if spec.suspend == Some(true) {
         let finding = Finding::notice("Suspended", id, "is suspended, and starts no Jobs");
         return Ok(vec![finding.field("spec.suspend").fix_field(Fix::guess("resume it"), false)]);

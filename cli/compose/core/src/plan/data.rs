@@ -1,6 +1,6 @@
 //! Data that an application has, and will not have after a deployment.
 
-use api_typed::app::{Location, Workload, WorkloadKind, is_stopped, overlap, written_mounts};
+use api_typed::app::{Location, Workload, WorkloadKind, is_stopped, overlap, template_owner, written_mounts};
 use api_typed::container_options::anonymous_data_mounts;
 use command_plan::{Impact, Object, Plan};
 use k8s_openapi::api::core::v1::Pod;
@@ -11,8 +11,12 @@ use crate::rollout::RENEWS_VOLUMES;
 
 /// Adds an entry for each volume that is left behind or starts empty in the place of another one.
 pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
-    let written: Vec<(Location, &str)> =
-        comparison.new.iter().flat_map(|it| written_mounts(it.entry).into_values()).collect();
+    let written: Vec<(Location, &str)> = comparison
+        .next
+        .objects
+        .iter()
+        .flat_map(|it| written_mounts(template_owner(it)).into_values())
+        .collect();
     let is_written = |location: &Location, part: &str| {
         written.iter().any(|(other, its)| {
             other.overlaps(location) && (part == *its || part.is_empty() || its.is_empty())

@@ -83,7 +83,11 @@ fn variables(entry: &Value, secrets: &Secrets) -> Option<BTreeMap<(usize, String
         variables.extend(of_secret(0, source)?);
     }
 
-    for (index, container) in items(&entry["spec"]["template"]["spec"]["containers"]).iter().enumerate() {
+    for (index, container) in
+        items(&api_typed::app::template_owner(entry)["spec"]["template"]["spec"]["containers"])
+            .iter()
+            .enumerate()
+    {
         for source in items(&container["envFrom"]) {
             variables.extend(of_secret(index, source["secretRef"]["name"].as_str()?)?);
         }
