@@ -1,8 +1,9 @@
 //! Settings that Docker's containers have and those of Kubernetes lack: the value of a pod's annotation
 //! [`ANNOTATION`].
 //!
-//! None of them gives a container a privilege, so Pod Security allows all: `securityContext` stays binding, and the node
-//! checks `runAsNonRoot` after it has resolved the user. The API server refuses invalid values, and every change of the
+//! Pod Security does not look at them: devices need a `hostPath` volume, which it judges, and the others give no privilege.
+//! `securityContext` stays binding, and the node checks `runAsNonRoot` after it has resolved the user.
+//! The API server refuses invalid values, and every change of the
 //! annotation of an existing pod.
 
 use std::collections::BTreeMap;
@@ -13,6 +14,9 @@ use serde_json::Value;
 
 /// Key of the annotation.
 pub const ANNOTATION: &str = "orlop.dev/container-options";
+
+/// Path of the `hostPath` volume that a pod with [`ContainerOptions::cdi_devices`] must have.
+pub const CDI_PATH: &str = "/var/run/cdi";
 
 /// Names of the resource limits, as in `docker run --ulimit`.
 pub const ULIMITS: [&str; 16] = [
@@ -80,6 +84,22 @@ pub struct ContainerOptions {
     /// `ephemeral`, or a `persistentVolumeClaim` without `readOnly`. The mounts themselves can be read-only.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub seed: BTreeMap<String, Seed>,
+    /// Devices of the node, by their absolute paths in the container.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub devices: BTreeMap<String, HostDevice>,
+    /// Names of CDI devices, such as `nvidia.com/gpu=all`. The pod must have a `hostPath` volume for [`CDI_PATH`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cdi_devices: Vec<String>,
+}
+
+/// Device of the node, or all devices in one of its directories.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HostDevice {
+    /// Name of the `hostPath` volume with its path, which no container needs to mount.
+    pub volume: String,
+    /// Allowed access: some of the letters `r` (read), `w` (write) and `m` (mknod).
+    pub permissions: String,
 }
 
 /// Resource limit of setrlimit(2). [`Ulimit::UNLIMITED`] means none.
@@ -175,7 +195,8 @@ impl PodOptions {
             match lists.into_iter().find_map(|list| find(list, "name", name)) {
                 Some(container) => options
                     .identity_conflict(spec, container)
-                    .or_else(|| options.seed_conflict(spec, container)),
+                    .or_else(|| options.seed_conflict(spec, container))
+                    .or_else(|| options.device_conflict(spec)),
                 None => Some("the pod has no such container".to_owned()),
             }
         })
@@ -224,6 +245,14 @@ impl ContainerOptions {
         if self.oom_score_adj.is_some_and(|score| !(-1000..=1000).contains(&score)) {
             return Some("oomScoreAdj must be between -1000 and 1000".to_owned());
         }
+        for (path, HostDevice { permissions, .. }) in &self.devices {
+            if !path.starts_with('/') || path.split('/').any(|part| part == "..") {
+                return Some(format!("devices: {path:?} must be an absolute path without .."));
+            }
+            if permissions.is_empty() || !permissions.chars().all(|letter| "rwm".contains(letter)) {
+                return Some(format!("devices: the permissions {permissions:?} must be some of r, w and m"));
+            }
+        }
         self.ulimits.iter().find_map(|(name, limit)| {
             if !ULIMITS.contains(&name.as_str()) {
                 Some(format!("ulimits: {name:?} is none of {}", ULIMITS.join(", ")))
@@ -249,6 +278,19 @@ impl ContainerOptions {
             return None;
         };
         Some(format!("{conflict}; remove one of them"))
+    }
+
+    /// Returns which `hostPath` volume is missing. They keep devices from the pods that Pod Security restricts.
+    fn device_conflict(&self, spec: &Value) -> Option<String> {
+        let volumes = crate::json::fields::items(&spec["volumes"]);
+        if !self.cdi_devices.is_empty() && !volumes.iter().any(|it| it["hostPath"]["path"] == CDI_PATH) {
+            return Some(format!("cdiDevices: the pod needs a hostPath volume with the path {CDI_PATH}"));
+        }
+
+        let is_host_path =
+            |name: &str| find(&spec["volumes"], "name", name).is_some_and(|it| it["hostPath"].is_object());
+        let device = self.devices.values().find(|device| !is_host_path(&device.volume))?;
+        Some(format!("devices: {:?} is not a hostPath volume of the pod", device.volume))
     }
 
     fn seed_conflict(&self, spec: &Value, container: &Value) -> Option<String> {
@@ -358,6 +400,10 @@ mod tests {
             (json!({"a": {"ulimits": {"files": {"soft": 1, "hard": 1}}}}), "is none of"),
             (json!({"a": {"ulimits": {"nofile": {"soft": -1, "hard": 1}}}}), "exceeds"),
             (json!({"a": {"ulimits": {"nofile": {"soft": -2, "hard": -1}}}}), "negative"),
+            (json!({"a": {"devices": {"/dev/a": {"volume": "data", "permissions": "r"}}}}), "not a hostPath"),
+            (json!({"a": {"devices": {"/dev/a": {"volume": "host", "permissions": "x"}}}}), "some of r, w"),
+            (json!({"a": {"devices": {"/../a": {"volume": "host", "permissions": "r"}}}}), "absolute path"),
+            (json!({"a": {"cdiDevices": ["a.io/gpu=0"]}}), "needs a hostPath volume"),
             (json!({"a": {"seed": {"/none": {}}}}), "not the mountPath"),
             (json!({"a": {"seed": {"/host": {}}}}), "must be an emptyDir"),
             (json!({"a": {"seed": {"/shm": {}}}}), "on disk"),

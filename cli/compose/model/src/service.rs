@@ -41,6 +41,7 @@ pub struct Service {
     /// Includes what `links`, `volumes_from` and `service:NAME` imply. Only has active services.
     pub depends_on: BTreeMap<String, Dependency>,
     pub deploy: Option<Deploy>,
+    pub devices: Vec<DeviceMapping>,
     pub dns: Vec<String>,
     pub dns_opt: Vec<String>,
     pub dns_search: Vec<String>,
@@ -226,6 +227,16 @@ pub struct Resource {
     pub memory: Option<i64>,
     pub pids: Option<i64>,
     pub devices: Vec<DeviceRequest>,
+}
+
+/// An item of `devices`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct DeviceMapping {
+    /// Path on the host, or the name of a CDI device.
+    pub source: String,
+    pub target: String,
+    pub permissions: Option<String>,
 }
 
 /// An item of `gpus` or of `deploy.resources.reservations.devices`.

@@ -1,12 +1,13 @@
 //! User, privileges and limits of a container's processes.
 
 use api::json::fields::items;
-use api_typed::container_options::{ContainerOptions, Ulimit};
+use api_typed::container_options::{CDI_PATH, ContainerOptions, HostDevice, Ulimit};
 use compose_model::Service;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
 use crate::inputs::Image;
+use crate::names::path_name;
 use crate::template::Template;
 
 /// The only capability that the Pod Security level `restricted` allows.
@@ -59,8 +60,10 @@ pub(super) fn of(
         Some(ids) => template.spec["securityContext"]["supplementalGroups"] = json!(ids),
         None => options.groups = service.group_add.clone(),
     }
+    add_devices(cx, service, &mut options, template);
     if let Some(problem) = options.problem() {
         let keys = [
+            ("devices", "devices"),
             ("user", "user"),
             ("groups", "group_add"),
             ("stopSignal", "stop_signal"),
@@ -74,6 +77,40 @@ pub(super) fn of(
         options = ContainerOptions::default();
     }
     (context, options)
+}
+
+/// Adds `devices`. Each is a path of the node, so it fixes the pod to one, and needs more than the level `baseline`.
+fn add_devices(
+    cx: &mut Context<'_>,
+    service: &Service,
+    options: &mut ContainerOptions,
+    template: &mut Template,
+) {
+    for (index, device) in service.devices.iter().enumerate() {
+        let is_path = device.source.starts_with('/');
+        let path = if is_path { device.source.as_str() } else { CDI_PATH };
+        let volume = path_name("host", path);
+        template.volumes.insert(volume.clone(), json!({"hostPath": {"path": path}}));
+        template.host_paths.insert(path.to_owned());
+        template.is_exclusive = true;
+
+        if is_path {
+            // Docker also takes `SOURCE:PERMISSIONS`.
+            let (target, permissions) = if device.target.chars().all(|letter| "rwm".contains(letter)) {
+                (&device.source, device.target.as_str())
+            } else {
+                (&device.target, device.permissions.as_deref().unwrap_or("rwm"))
+            };
+            options
+                .devices
+                .insert(target.clone(), HostDevice { volume, permissions: permissions.to_owned() });
+        } else if device.source.contains('=') {
+            options.cdi_devices.push(device.source.clone());
+        } else {
+            let message = "must be an absolute path, or a CDI device such as nvidia.com/gpu=all";
+            cx.refuse(&Key::of(service).at("devices").at(index), message);
+        }
+    }
 }
 
 /// Adds what the Pod Security level `restricted` requires, if the namespace enforces it. A pod that has these fields keeps
