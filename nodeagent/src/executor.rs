@@ -194,7 +194,7 @@ impl KubeletContext {
             &self.config.node_name,
             &self.config.cluster_domain,
             &node_hosts,
-        );
+        ) + network_files::host_gateway_lines(pod, &self.config.addresses).as_str();
         let message = self.termination_message_path(pod, &spec.name, attempt);
         if let Some(parent) = message.parent() {
             std::fs::create_dir_all(parent)?;

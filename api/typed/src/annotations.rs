@@ -19,5 +19,7 @@ pub const SAME_NODE_AS: &str = "orlop.dev/same-node-as";
 pub const SSH_DESTINATION: &str = "orlop.dev/ssh-destination";
 /// Pod. With `true`, the cluster's DNS also answers at Docker's address 127.0.0.11, with short names.
 pub const DOCKER_DNS: &str = "orlop.dev/docker-dns";
+/// Pod. Hostnames, separated by commas, for which its `/etc/hosts` has the addresses of its node.
+pub const HOST_GATEWAY: &str = "orlop.dev/host-gateway";
 /// Pod. Settings of its containers as JSON; see [`crate::container_options`].
 pub const CONTAINER_OPTIONS: &str = api::component::container_options::ANNOTATION;

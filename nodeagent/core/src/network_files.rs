@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use api_typed::annotations::DOCKER_DNS;
+use api_typed::annotations::{DOCKER_DNS, HOST_GATEWAY};
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -109,6 +109,13 @@ pub fn hosts_file(
         }
     }
     text
+}
+
+/// Returns the lines of `/etc/hosts` for the annotation [`HOST_GATEWAY`].
+pub fn host_gateway_lines(pod: &Pod, node_addresses: &[IpAddr]) -> String {
+    let Some(names) = pod.annotation(HOST_GATEWAY) else { return String::new() };
+    let names = Vec::from_iter(names.split(',').map(str::trim)).join("\t");
+    node_addresses.iter().map(|address| format!("\n{address}\t{names}\n")).collect()
 }
 
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use api::names::{is_dns1123_label, is_dns1123_subdomain, is_qualified_name};
-use api_typed::annotations::DOCKER_DNS;
+use api_typed::annotations::{DOCKER_DNS, HOST_GATEWAY};
 use api_typed::app::{APP_LABEL, SERVICE_LABEL};
 use compose_model::Service;
 use cri::sysctls::safe_sysctl_path;
@@ -167,15 +167,20 @@ fn add_resolver(cx: &mut Context<'_>, service: &Service, template: &mut Template
     }
     let mut hosts = BTreeMap::<IpAddr, Vec<String>>::new();
     for (name, address) in &service.extra_hosts {
-        match address.trim_matches(['[', ']']).parse() {
-            Ok(address) if is_dns1123_subdomain(&name.to_ascii_lowercase()) => {
-                hosts.entry(address).or_default().push(name.to_ascii_lowercase());
-            }
-            Ok(_) => cx.refuse(&key.at("extra_hosts"), format!("{name} is not a hostname; use letters, digits, '-' and '.'")),
-            Err(_) => cx.refuse(
+        let name = name.to_ascii_lowercase();
+        if !is_dns1123_subdomain(&name) {
+            cx.refuse(
                 &key.at("extra_hosts"),
-                format!("{address} is not an IP address, and a cluster has no single host; give {name} an address, or remove it"),
-            ),
+                format!("{name} is not a hostname; use letters, digits, '-' and '.'"),
+            );
+        } else if address == "host-gateway" {
+            let names = template.annotations.entry(HOST_GATEWAY.to_owned());
+            names.and_modify(|names| *names = format!("{names},{name}")).or_insert(name);
+        } else if let Ok(address) = address.trim_matches(['[', ']']).parse() {
+            hosts.entry(address).or_default().push(name);
+        } else {
+            let message = format!("{address} is not an IP address; give {name} one, or host-gateway");
+            cx.refuse(&key.at("extra_hosts"), message);
         }
     }
     for (address, names) in hosts {

@@ -2,7 +2,8 @@
 
 use api::registry::ResourceRegistry;
 use api_typed::annotations::{
-    ALL_PORTS, AUTO_EXPAND, CONTAINER_OPTIONS, DNS_ALIASES, DOCKER_DNS, IDLE_AFTER, SAME_NODE_AS,
+    ALL_PORTS, AUTO_EXPAND, CONTAINER_OPTIONS, DNS_ALIASES, DOCKER_DNS, HOST_GATEWAY, IDLE_AFTER,
+    SAME_NODE_AS,
 };
 use api_typed::app::{AppSpec, DEPENDS_ON, template_owner};
 use api_typed::replication::{FAILOVER, REPLICATE};
@@ -20,10 +21,11 @@ use crate::{
 };
 
 /// Annotations that other clusters ignore, and what they stand for.
-const ONLY_IN_ORLOP: [(&str, &str); 10] = [
+const ONLY_IN_ORLOP: [(&str, &str); 11] = [
     (ALL_PORTS, "reaching ports that are not declared"),
     (DNS_ALIASES, "further names of a service"),
     (DOCKER_DNS, "DNS at 127.0.0.11"),
+    (HOST_GATEWAY, "names for the node of a pod"),
     (CONTAINER_OPTIONS, "users by name, ulimits, init, stop signals, and filling volumes from images"),
     (AUTO_EXPAND, "volumes that grow"),
     (SAME_NODE_AS, "one node for the volumes of services that share some"),
