@@ -15,7 +15,7 @@ use crate::images;
 use crate::member::Member;
 use crate::names::{object_name, path_name};
 use crate::outputs::{PACKED_FILE, PullPolicy};
-use crate::storage::{CONTENT, Source, Storage, in_memory, is_engine_socket, is_shared};
+use crate::storage::{CONTENT, Source, Storage, client_path, in_memory, is_engine_socket, is_shared};
 use crate::template::Template;
 
 /// Paths that every node has, and with which a service can run on any of them.
@@ -202,7 +202,17 @@ fn mounted(
     match (mount.kind, mount.source.as_deref().filter(|source| !source.is_empty())) {
         (MountKind::Volume, None) => Some(anonymous(service, &path, seed)),
         (MountKind::Volume, Some(name)) => {
-            let mounted = from_source(service, mount, name, storage.volumes.get(name)?);
+            let local = client_path(cx.project, mount).and_then(|(path, _)| storage.paths.get(path));
+            let mut mounted = match local {
+                Some((name, source)) => from_source(service, mount, name, source),
+                None => from_source(service, mount, name, storage.volumes.get(name)?),
+            };
+            let volume = cx.project.volumes.get(name)?;
+            mounted.read_only |= volume.bound_device().is_some() && volume.has_mount_option("ro");
+            if local.is_some() && mount.volume.subpath.is_none() {
+                return Some(mounted);
+            }
+
             let seed = seed.filter(|_| mounted.volume.1["persistentVolumeClaim"].is_object());
             Some(Mounted { seed, fields: json!({"subPath": mount.volume.subpath}), ..mounted })
         }

@@ -100,10 +100,25 @@ pub(crate) fn plan<'a>(cx: &mut Context<'a>, extension: &ProjectExtension<'a>) -
 
 /// Returns whether a mount is the socket of a container engine.
 pub(crate) fn is_engine_socket(mount: &Mount) -> bool {
-    let is_socket = |path: &str| ["docker.sock", "podman.sock"].iter().any(|name| path.ends_with(name));
     mount.kind == MountKind::Npipe
         || mount.source.as_deref().is_some_and(is_socket)
         || is_socket(&mount.target)
+}
+
+fn is_socket(path: &str) -> bool {
+    ["docker.sock", "podman.sock"].iter().any(|name| path.ends_with(name))
+}
+
+/// Returns the path on the client that a mount has, and how it was written, if that is a relative one. A named volume
+/// can be a bind mount of one.
+pub(crate) fn client_path<'a>(project: &'a Project, mount: &'a Mount) -> Option<(&'a Path, &'a Path)> {
+    let source = mount.source.as_deref()?;
+    if mount.kind != MountKind::Volume {
+        return Some((Path::new(source), mount.relative_source.as_deref()?));
+    }
+
+    let volume = project.volumes.get(source).filter(|it| !it.relative_device.as_os_str().is_empty())?;
+    Some((volume.relative_device.as_path(), Path::new(volume.bound_device()?)))
 }
 
 /// Returns the source of a volume in memory.
@@ -210,6 +225,19 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
             let server = options.remove("addr").unwrap_or(server);
             json!({"nfs": {"server": server, "path": format!("/{path}"), "readOnly": options.remove("ro").map(|_| true)}})
         }
+        _ if volume.bound_device().is_some() => {
+            if is_socket(text("device")) {
+                cx.refuse(key, "the cluster has no Docker socket; remove the volume");
+            }
+            options.retain(|name, _| !["bind", "rbind", "ro"].contains(&name.trim()));
+            json!({"hostPath": {"path": text("device")}})
+        }
+        ("cifs" | "smb3", _) => {
+            let message = "nodes do not mount SMB shares; mount it in /etc/fstab of a node, and write type: none, o: bind \
+                 and that path as the device";
+            cx.refuse(key, message);
+            return in_memory(None);
+        }
         ("tmpfs", _) => {
             let uses =
                 |mount: &Mount| mount.kind == MountKind::Volume && mount.source.as_deref() == Some(name);
@@ -222,8 +250,8 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
             in_memory(size)
         }
         _ => {
-            let message = "must have the type tmpfs, or nfs with a device such as :/export; remove the key, mount a path of \
-                 the node, or create a claim and use external";
+            let message = "must have the type tmpfs, or nfs with a device such as :/export, or o: bind with a path as the \
+                 device; remove the key, or create a claim and use external";
             cx.refuse(key, message);
             return in_memory(None);
         }
@@ -261,8 +289,7 @@ fn relative_paths<'a>(cx: &Context<'a>) -> BTreeMap<&'a Path, Uses<'a>> {
     for service in cx.project.services.values() {
         for (index, mount) in service.volumes.iter().enumerate().filter(|(_, mount)| !is_engine_socket(mount))
         {
-            let (Some(written), Some(source)) = (&mount.relative_source, &mount.source) else { continue };
-            let path = Path::new(source);
+            let Some((path, written)) = client_path(cx.project, mount) else { continue };
             let uses = all.entry(path).or_insert_with(|| {
                 let name = name_in_project(&cx.project.directory, path, written);
                 Uses { path, name, mounts: Vec::new(), policy: None }

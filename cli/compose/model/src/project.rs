@@ -70,8 +70,24 @@ pub struct Volume {
     pub driver: Option<String>,
     /// Options of the driver.
     pub driver_opts: BTreeMap<String, String>,
+    /// Absolute path on the client for the option `device`, if that is relative. Otherwise it is empty.
+    #[serde(rename = "#device")]
+    pub relative_device: PathBuf,
     /// Whether the volume exists outside of the project.
     pub external: bool,
+}
+
+impl Volume {
+    /// Returns whether the driver's `o` has an option of `mount`, such as `ro`.
+    pub fn has_mount_option(&self, name: &str) -> bool {
+        self.driver_opts.get("o").is_some_and(|all| all.split(',').any(|option| option.trim() == name))
+    }
+
+    /// Returns the `device` of a volume that is a bind mount.
+    pub fn bound_device(&self) -> Option<&str> {
+        let is_bind = self.has_mount_option("bind") || self.has_mount_option("rbind");
+        self.driver_opts.get("device").map(String::as_str).filter(|device| is_bind && !device.is_empty())
+    }
 }
 
 /// An entry of the top-level `secrets` or `configs`.

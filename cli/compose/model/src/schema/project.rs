@@ -49,6 +49,7 @@ const POOL: Type =
     Object(&[("aux_addresses", OPTIONS), ("gateway", Text), ("ip_range", Text), ("subnet", Text)]);
 
 const VOLUME: Type = Object(&[
+    ("#device", Kept(&Text)),
     ("driver", Text),
     ("driver_opts", OPTIONS),
     ("external", Bool),
@@ -93,6 +94,13 @@ fn check_names(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
 
 /// Converts a volume. The device of a local volume that binds a directory is a path on the client.
 fn volume(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
+    if let Some(mut device) = node.get("driver_opts").and_then(|it| it.get("device")).cloned() {
+        let written = device.as_str().map(str::to_owned);
+        syntax::path(origin, &mut device)?;
+        // An empty value replaces that of an earlier file.
+        let resolved = device.as_str().filter(|path| written.as_deref() != Some(*path));
+        node.set("#device", resolved.unwrap_or_default());
+    }
     if node.text("driver") == "local" && node.get("driver_opts").is_some_and(|it| it.text("o") == "bind") {
         node.select("driver_opts.device").into_iter().try_for_each(|device| syntax::path(origin, device))?;
     }
