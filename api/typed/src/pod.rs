@@ -7,6 +7,12 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, Volume};
 use crate::condition::{Condition as _, HasConditions as _};
 use crate::object::Object as _;
 
+/// Returns whether the `/etc/hosts` of a pod has a name with the addresses of its node.
+pub fn is_host_gateway(pod: &Pod, host: &str) -> bool {
+    let names = pod.metadata.annotations.as_ref().and_then(|all| all.get(crate::annotations::HOST_GATEWAY));
+    names.is_some_and(|names| names.split(',').any(|name| name.trim() == host))
+}
+
 /// Returns the condition `Ready` of a pod.
 pub fn ready_condition(pod: &Pod) -> ReadyCondition {
     pod.condition("Ready").map_or_else(ReadyCondition::default, |ready| ReadyCondition {

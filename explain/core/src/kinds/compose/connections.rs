@@ -4,6 +4,7 @@
 
 use api_typed::app::SERVICE_LABEL;
 use api_typed::object::Object as _;
+use api_typed::pod::is_host_gateway;
 use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::Service;
 
@@ -149,7 +150,7 @@ fn configured(member: &Member<'_>) -> Vec<Address> {
     let defined: Vec<&String> = aliases.flat_map(|alias| alias.hostnames.iter().flatten()).collect();
 
     let mut found = addresses::in_variables(&environment);
-    found.retain(|address| !defined.contains(&&address.host));
+    found.retain(|address| !defined.contains(&&address.host) && !is_host_gateway(&member.pod, &address.host));
     found
 }
 

@@ -92,6 +92,11 @@ pub(super) fn resolve(
 
 /// Returns the address of a host that needs no DNS server.
 fn without_dns(pod: &Pod, host: &str) -> Option<IpAddr> {
+    if api_typed::pod::is_host_gateway(pod, host) {
+        // Error ignored: the server has validated the address.
+        return pod.status.as_ref()?.host_ip.as_ref()?.parse().ok();
+    }
+
     let mut aliases = pod.spec.iter().flat_map(|spec| spec.host_aliases.iter().flatten());
     let alias = aliases.find(|alias| alias.hostnames.iter().flatten().any(|name| name == host));
     let local = (host == "localhost").then_some(IpAddr::V4(Ipv4Addr::LOCALHOST));
