@@ -1,4 +1,4 @@
-//! The loop of the elected server: repairs copies, expires tags, collects garbage and cleans up Builds.
+//! The loop of the elected server: repairs copies, expires tags, collects garbage, cleans up Builds and follows tags.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use crate::registry::Registry;
 mod build_history;
 mod collection;
 mod expiry;
+mod follow;
 mod repair;
 mod unreadable;
 
@@ -79,7 +80,8 @@ impl FailureLog {
 
 impl Registry {
     /// Maintains Images and Builds until it is cancelled. One server of a cluster runs this; if two overlap, they
-    /// only do some work twice. Without Images and Builds, it lists both every 20 seconds and writes nothing.
+    /// only do some work twice. Without Images and Builds, it lists them and the Apps that follow tags
+    /// every 20 seconds, and writes nothing.
     pub async fn maintain(self: Arc<Self>, cancel: CancellationToken) {
         let start = Instant::now();
         let images = Maintenance {
@@ -97,7 +99,11 @@ impl Registry {
             unavailable: (0, start),
             is_waiting: false,
         };
-        cancel.run_until_cancelled(async { tokio::join!(images.run(), build_history::run(&self)) }).await;
+        cancel
+            .run_until_cancelled(async {
+                tokio::join!(images.run(), build_history::run(&self), follow::run(&self))
+            })
+            .await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! App of `orlop.dev`: all objects of one revision of an application (docs/adr/055-apps.md).
 
+pub mod follow;
 mod lifecycle;
 mod locations;
 mod objects;
@@ -19,7 +20,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::lifecycle::{RESTARTED_AT, STOPPED, is_stopped, restart, stop};
+pub use self::lifecycle::{RESTARTED_AT, STOPPED, is_stopped, restart, runs_of, skip_after_rollback, stop};
 pub use self::locations::{Location, overlap, stops_first, written_locations, written_mounts};
 pub use self::objects::{
     ObjectId, WorkloadKind, desired_object, digest, entry_digest, is_headless, job_name, keep_live_fields,
@@ -88,6 +89,10 @@ pub struct AppSpec {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 500, "x-kubernetes-map-type" = "atomic"))]
     pub images: BTreeMap<String, String>,
+    /// Keys of images whose tags are checked periodically, and what happens when one has moved.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 20, "x-kubernetes-map-type" = "atomic"))]
+    pub follow: BTreeMap<String, follow::FollowedTag>,
     /// When a rollout has failed, and what happens then.
     pub rollout: RolloutPolicy,
     /// Number of the revision that `orlop rollout undo` has copied. No Job runs in such a revision.

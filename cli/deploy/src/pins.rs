@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use api_typed::app::AppSpec;
+use api_typed::app::{App, AppSpec};
 use command_plan::{Action, Object, Step};
 use compose_core::{Image, PullPolicy};
 use futures::future::try_join_all;
@@ -16,7 +16,7 @@ use images::lookup;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kubectl::report;
-use oci::name::is_in_cluster;
+use oci::name::{FETCHED_PREFIX, is_in_cluster};
 use oci::{ContainerConfig, ImageName};
 use serde_json::Value;
 
@@ -26,8 +26,6 @@ use crate::record::Record;
 
 /// Namespace whose images every application can use.
 const PUBLIC_NAMESPACE: &str = "kube-public";
-/// Start of the repositories for images that a node has fetched. They do not hide the public image.
-const FETCHED_PREFIX: &str = "fetched";
 /// Time after which this host gives up on a registry.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -134,8 +132,15 @@ async fn remembered(
     record: &Record,
     reference: &str,
 ) -> Result<Option<Image>> {
-    let deployed = state.app.as_ref().and_then(|app| app.spec.images.get(reference));
-    let Some(pinned) = record.pulled.get(reference).or(deployed) else {
+    let app = state.app.as_ref();
+    let running = state.running.as_ref().filter(|_| app.is_some_and(App::has_rejected_image));
+    let deployed = running.or(app.map(|app| &app.spec)).and_then(|spec| spec.images.get(reference));
+
+    // A followed tag may have moved on since `compose pull`.
+    let tag = app.and_then(|app| app.tag_states().remove(reference));
+    let is_outdated = |image: &str| tag.as_ref().is_some_and(|tag| tag.has_tried(image));
+    let pulled = record.pulled.get(reference).filter(|image| !is_outdated(image));
+    let Some(pinned) = pulled.or(deployed) else {
         return Ok(None);
     };
     if let Ok(name) = pinned.parse::<ImageName>() {
@@ -146,7 +151,7 @@ async fn remembered(
     }
     let config = known_config(record, pinned);
     if config.is_none() && pinned.contains('@') {
-        // After `rollout undo`, the record has the configurations of another revision.
+        // After `rollout undo` or a followed tag, the record has the configurations of another revision.
         let warn = |error: &anyhow::Error| {
             report!("warning: {reference} is resolved again, because {pinned} cannot be read: {error:#}");
         };

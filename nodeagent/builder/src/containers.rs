@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cri::RuntimeError;
 use cri::build::ContainerFiles;
+use cri::{AuthConfig, RuntimeError};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, Full, StreamBody};
+use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
 use image::BlobStore;
 use layers::{Budget, LayerError, LayerStack, MemoryAccount};
-use registry_core::node_api::{ContainerPart, ContainerPath, UploadSize};
+use registry_core::node_api::{ContainerPart, ContainerPath, TAG_PATH, TagQuery, UploadSize};
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 
@@ -34,6 +34,8 @@ const MAX_ARCHIVES_OF_NAMESPACE: usize = 2;
 
 /// Time after which an archive is given up if the client does not read.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const MAX_QUERY_BYTES: usize = 1 << 20;
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -84,6 +86,13 @@ impl ContainerApi {
     }
 
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        if request.uri().path() == TAG_PATH && request.method() == Method::POST {
+            return match self.resolve_tag(request.into_body()).await {
+                Ok(digest) => text(StatusCode::OK, serde_json::json!(digest)),
+                Err(error) => text(StatusCode::BAD_GATEWAY, error),
+            };
+        }
+
         match ContainerPath::parse(request.uri().path()) {
             Some(path) if request.method() == Method::GET => self.get(path).await,
             _ => match self.prune(request.method().clone(), request.uri().clone()).await {
@@ -92,6 +101,18 @@ impl ContainerApi {
                 None => self.blobs.handle(request).await,
             },
         }
+    }
+
+    /// Answers a [`TagQuery`].
+    async fn resolve_tag(&self, body: Incoming) -> io::Result<oci::Digest> {
+        let builder = self.builder.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        let body = Limited::new(body, MAX_QUERY_BYTES).collect().await.map_err(io::Error::other)?;
+        let TagQuery { namespace, reference, credentials } = serde_json::from_slice(&body.to_bytes())?;
+
+        let credentials =
+            credentials.into_iter().map(|(username, password)| AuthConfig { username, password });
+        let image = builder.images.resolve(&namespace, &reference, credentials.collect()).await;
+        Ok(image.map_err(|error| io::Error::other(error.to_string()))?.digest)
     }
 
     /// Serves a [`prune_path`](registry_core::node_api::prune_path). Returns `None` for other requests.

@@ -48,6 +48,20 @@ pub struct UploadSize {
     pub size: u64,
 }
 
+/// Path at which `POST` of a [`TagQuery`] returns the digest that the tag has in its registry, as a JSON string.
+pub const TAG_PATH: &str = "/tag";
+
+/// A tag that a node looks up as it does for a pull.
+#[derive(Serialize, Deserialize)]
+pub struct TagQuery {
+    /// Namespace that uses the image.
+    pub namespace: String,
+    /// Name of the image with its tag.
+    pub reference: String,
+    /// User names with their passwords, in the order in which to try them.
+    pub credentials: Vec<(String, String)>,
+}
+
 /// What is read of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerPart {

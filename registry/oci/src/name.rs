@@ -11,6 +11,9 @@ pub const HOST: &str = "cluster.local";
 /// The tag of a name that has neither a tag nor a digest.
 pub const DEFAULT_TAG: &str = "latest";
 
+/// Start of the repositories for images that a node has fetched for a deployment. They do not hide the public image.
+pub const FETCHED_PREFIX: &str = "fetched";
+
 /// Maximum length of a whole name without tag and digest, as in Docker.
 const MAX_LENGTH: usize = 255;
 

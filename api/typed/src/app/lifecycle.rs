@@ -4,12 +4,14 @@ use api::component::idle::SCALED_TO_ZERO;
 use serde_json::{Map, Value, json};
 
 use super::objects::{ObjectId, WorkloadKind, child};
-use super::{APPLIED_REPLICAS, AppSpec};
+use super::{APPLIED_REPLICAS, App, AppSpec, JobRuns, WAIT_FOR, as_job, entry_digest};
 
 /// Annotation of a workload that has no pods, or of a Job that does not run. The value is the cause.
 pub const STOPPED: &str = "app.orlop.dev/stopped";
 /// Annotation of a pod template: the time of the last restart of its workload.
 pub const RESTARTED_AT: &str = "app.orlop.dev/restarted-at";
+/// Value of [`STOPPED`] for a Job that a rollback has not run.
+const BY_ROLLBACK: &str = "rollback";
 
 /// Returns whether an entry or an object is a stopped workload.
 pub fn is_stopped(workload: &Value) -> bool {
@@ -25,6 +27,41 @@ pub fn stop(entry: &mut Value, cause: &str) {
 /// pods that are still stopping.
 pub fn restart(entry: &mut Value, now: &str) {
     set_annotations(entry, &Value::Null, &now.into());
+}
+
+/// Stops a Job that a rollback has not run, and returns whether the entry is one. Otherwise a revision that only keeps
+/// the entry would run the migration of an earlier release.
+pub fn skip_after_rollback(app: &App, entry: &mut Value) -> bool {
+    let is_rolled_back = app.status.as_ref().is_some_and(|status| {
+        status.revisions.last().is_some_and(|last| last.number != status.target_revision)
+    });
+    let annotations = &entry["metadata"]["annotations"];
+    let runs = runs_of(app, entry);
+    let is_awaited = ObjectId::of(entry).is_job() && annotations[WAIT_FOR] != "started";
+    let will_end = runs.map_or(is_awaited, |runs| runs.will_end(is_awaited));
+    let completed = runs.and_then(|runs| runs.completed_digest.as_ref());
+    let digest = entry_digest(as_job(entry).as_ref().unwrap_or(entry));
+
+    let is_skipped = annotations[STOPPED] == BY_ROLLBACK
+        || ((is_rolled_back || app.spec.rollback_to.is_some()) && will_end && completed != Some(&digest));
+    if is_skipped {
+        stop(entry, BY_ROLLBACK);
+    }
+    is_skipped
+}
+
+/// Returns the record of the runs of an entry that is a Job, or is treated as one.
+pub fn runs_of<'a>(app: &'a App, entry: &Value) -> Option<&'a JobRuns> {
+    let id = ObjectId::of(entry);
+    let runs = app.status.as_ref()?.jobs.iter().find(|runs| runs.name == id.name)?;
+    (id.is_job() || runs.is_one_shot && as_job(entry).is_some()).then_some(runs)
+}
+
+/// Undoes [`skip_after_rollback`] for an entry that has changed since.
+pub(super) fn unskip(entry: &mut Value) {
+    if entry["metadata"]["annotations"][STOPPED] == BY_ROLLBACK {
+        annotate(entry, STOPPED, &Value::Null);
+    }
 }
 
 /// Changes the object for a stopped entry so that it has no pods.
@@ -102,7 +139,7 @@ impl AppSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::{App, desired_object, keep_live_fields};
+    use crate::app::{desired_object, keep_live_fields};
 
     fn entry(kind: &str) -> Value {
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {}});

@@ -11,7 +11,7 @@ mod rollback;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::field_error::FieldError;
-use api_typed::app::{APP_LABEL, App, AppSpec, DATA_FROM, ObjectId};
+use api_typed::app::{APP_LABEL, App, AppSpec, DATA_FROM, ObjectId, follow};
 use serde::Deserialize as _;
 
 use self::dry_run::DryRun;
@@ -21,13 +21,26 @@ use crate::authz::{self, AuthzAttributes};
 use crate::cluster_state::orlop_registry::{APPS, GROUP};
 use crate::errors;
 
-pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
 
 /// Maximum length of the name of an App, which is the value of a label.
 const MAX_NAME: usize = 63;
 
 fn handles(admission: &Admission<'_>) -> bool {
     admission.attributes.subresource.is_empty() && admission.call.resource.is(GROUP, APPS)
+}
+
+/// Labels an App that follows tags, so that the registry need not read the others.
+fn mutate(_: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
+    if new["spec"]["follow"].is_object() {
+        let Some(metadata) = new.get_mut("metadata").filter(|it| it.is_object()) else { return Ok(()) };
+        if metadata["labels"].is_null() || metadata["labels"].is_object() {
+            metadata["labels"][follow::LABEL] = "true".into();
+        }
+    } else if let Some(Value::Object(labels)) = new.pointer_mut("/metadata/labels") {
+        labels.remove(follow::LABEL);
+    }
+    Ok(())
 }
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {

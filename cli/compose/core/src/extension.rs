@@ -97,7 +97,7 @@ pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
 
 pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExtension {
     let key = Key::of(service).at(EXTENSION);
-    check_keys(cx, &key, &["host", "idle", "port", "renewAnonVolumes", "schedule", "timeZone"]);
+    check_keys(cx, &key, &["follow", "host", "idle", "port", "renewAnonVolumes", "schedule", "timeZone"]);
     let host = key.at("host");
     let hosts = if host.items().is_empty() { vec![host] } else { host.items() };
     let expected = "a hostname, such as shop.example.com";
@@ -109,6 +109,11 @@ pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExte
             == Some(true),
         schedule: schedule(cx, &key),
     }
+}
+
+/// Returns whether a newer image for the tag of a service is deployed, or `None` if the tag is not followed.
+pub(crate) fn follow(cx: &mut Context<'_>, key: &Key<'_>) -> Option<bool> {
+    scalar(cx, key, "notify or deploy", |text| ["notify", "deploy"].contains(&text).then(|| text == "deploy"))
 }
 
 fn schedule(cx: &mut Context<'_>, key: &Key<'_>) -> Option<Schedule> {

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use api_typed::app::follow::FollowedTag;
 use compose_model::Service;
 use oci::ImageName;
 use oci::name::{DEFAULT_TAG, HOST};
 use units_core::parse_compose_duration;
 
-use crate::context::{Context, Key};
-use crate::extension;
+use crate::context::{Context, Key, seconds};
+use crate::extension::{self, EXTENSION};
 use crate::inputs::Image;
 use crate::names::object_name;
 use crate::outputs::{Build, BuildSecret, PullPolicy};
@@ -36,6 +37,45 @@ pub(crate) fn resolve<'a>(cx: &mut Context<'a>) -> BTreeMap<&'a str, Image> {
         (service.name.as_str(), image)
     };
     project.services.values().map(image_of).collect()
+}
+
+/// Returns `AppSpec::follow`. A tag has one digest in an App, so the services that use it must agree.
+pub(crate) fn followed_tags(cx: &mut Context<'_>) -> BTreeMap<String, FollowedTag> {
+    let project = cx.project;
+    let mut tags = BTreeMap::<&str, (&str, Option<FollowedTag>)>::new();
+    for service in project.services.values() {
+        let key = Key::of(service).at(EXTENSION).at("follow");
+        let interval_seconds = match pull_policy(cx, service) {
+            PullPolicy::After(period) => Some(seconds(period).unsigned_abs()),
+            _ => None,
+        };
+        let tag = extension::follow(cx, &key).map(|deploy| FollowedTag { deploy, interval_seconds });
+
+        let is_tag = |image: &&str| cx.requirements.images.contains_key(*image) && !image.contains('@');
+        let Some(reference) = service.image.as_deref().filter(is_tag) else {
+            if tag.is_some() {
+                cx.refuse(
+                    &key,
+                    "needs an image with a tag, without a digest and without build; remove the key",
+                );
+            }
+            continue;
+        };
+        if let Some((other, its)) = tags.insert(reference, (service.name.as_str(), tag))
+            && its != tag
+        {
+            cx.refuse(
+                &key,
+                format!(
+                    "{other} has the image {reference} too; give both the same follow and pull_refresh_after"
+                ),
+            );
+        }
+        if tag.is_some() && cx.options.plain {
+            cx.warn(&key, "only orlop deploy obeys this");
+        }
+    }
+    tags.into_iter().filter_map(|(reference, (_, tag))| Some((reference.to_owned(), tag?))).collect()
 }
 
 /// Returns the image with a reference of the project. As in Docker, that can be the `image` of a service with `build`.

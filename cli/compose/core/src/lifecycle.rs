@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api::json::fields::text;
 use api_typed::app::{
-    self, App, AppSpec, JobRuns, ObjectId, RunState, STOPPED, SpecError, StartCondition, WAIT_FOR,
+    self, App, AppSpec, JobRuns, ObjectId, RunState, SpecError, StartCondition, runs_of, skip_after_rollback,
 };
 use api_typed::object::Object as _;
 use serde_json::Value;
@@ -13,10 +13,8 @@ use crate::names::service_label;
 
 /// Annotation of a workload: the services whose restart also restarts it, separated by commas.
 pub(crate) const RESTARTS_AFTER: &str = "app.orlop.dev/restarts-after";
-/// Value of [`STOPPED`] after `compose stop`.
+/// Value of [`app::STOPPED`] after `compose stop`.
 pub const BY_COMMAND: &str = "stop";
-/// Value of [`STOPPED`] for a Job that a rollback has not run.
-const BY_ROLLBACK: &str = "rollback";
 
 /// Command for deployed services.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -130,33 +128,6 @@ fn scheduled_service(entry: &Value) -> Option<&str> {
     let metadata = &entry["metadata"];
     let service = metadata["labels"][app::SERVICE_LABEL].as_str().or(metadata["name"].as_str());
     service.filter(|_| ObjectId::of(entry).is_cron_job())
-}
-
-/// Stops a Job that a rollback has not run, and returns whether the entry is one. Otherwise a revision that only keeps
-/// the entry would run the migration of an earlier release.
-pub(crate) fn skip_after_rollback(app: &App, entry: &mut Value) -> bool {
-    let is_rolled_back = app.status.as_ref().is_some_and(|status| {
-        status.revisions.last().is_some_and(|last| last.number != status.target_revision)
-    });
-    let annotations = &entry["metadata"]["annotations"];
-    let runs = runs_of(app, entry);
-    let is_awaited = ObjectId::of(entry).is_job() && annotations[WAIT_FOR] != "started";
-    let will_end = runs.map_or(is_awaited, |runs| runs.will_end(is_awaited));
-    let completed = runs.and_then(|runs| runs.completed_digest.as_ref());
-    let digest = app::entry_digest(app::as_job(entry).as_ref().unwrap_or(entry));
-
-    let is_skipped = annotations[STOPPED] == BY_ROLLBACK
-        || ((is_rolled_back || app.spec.rollback_to.is_some()) && will_end && completed != Some(&digest));
-    if is_skipped {
-        app::stop(entry, BY_ROLLBACK);
-    }
-    is_skipped
-}
-
-fn runs_of<'a>(app: &'a App, entry: &Value) -> Option<&'a JobRuns> {
-    let id = ObjectId::of(entry);
-    let runs = app.status.as_ref()?.jobs.iter().find(|runs| runs.name == id.name)?;
-    (id.is_job() || runs.is_one_shot && app::as_job(entry).is_some()).then_some(runs)
 }
 
 fn has_ended(runs: &JobRuns) -> bool {

@@ -96,6 +96,14 @@ pub fn plan(namespace: &str, name: &str, app: Option<&App>, current: &Current, c
         let step = Step::new(Action::Update, own, "update the rollout policy".to_owned());
         plan.steps.push(Step { fields: vec!["rollout".to_owned()], ..step });
     }
+    if app.is_some_and(|app| app.spec.follow != spec.follow) {
+        let step = Step::new(
+            Action::Update,
+            Object::new("App", namespace, name),
+            "update the followed tags".to_owned(),
+        );
+        plan.steps.push(Step { fields: vec!["follow".to_owned()], ..step });
+    }
     plan
 }
 

@@ -4,13 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::app::{self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, WAIT_FOR};
+use api_typed::app::{self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, WAIT_FOR, skip_after_rollback};
 use compose_model::{Project, Service};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
-use crate::lifecycle::skip_after_rollback;
 use crate::names::service_label;
 use crate::outputs::Requirements;
 use crate::workload::joined_service;

@@ -71,6 +71,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     keys::check(cx);
     let extension = extension::of_project(cx);
     let images = images::resolve(cx);
+    let follow = images::followed_tags(cx);
     let members = member::members(cx, images);
     let workloads = workload::plan(cx, &members);
     let storage = storage::plan(cx, &extension);
@@ -98,6 +99,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
         objects: context.objects.into_values().map(|(object, _)| object).collect(),
         secrets: context.secrets.keys().cloned().collect(),
         images: context.pinned,
+        follow,
         rollout,
         ..AppSpec::default()
     };

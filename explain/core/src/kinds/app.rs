@@ -1,5 +1,6 @@
 //! Apps: what has become of the last revision, and the causes in its objects.
 
+use api_typed::app::follow::MAX_FAILURES;
 use api_typed::app::{APP_LABEL, App, AppStatus, Phase, SERVICE_LABEL, WorkloadState};
 use api_typed::object::Object as _;
 use api_typed::storage::bound_volume_name;
@@ -48,7 +49,35 @@ pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
         findings
             .push(Finding::notice("ObjectNotice", id, "has objects that need attention").because(notices));
     }
+    findings.extend(followed_tags(app));
     Ok(findings)
+}
+
+/// Returns a notice for each followed tag that has another image than the App, or whose checks keep failing.
+fn followed_tags(app: &App) -> Vec<Finding> {
+    let mut notices = Vec::new();
+    for (tag, state) in app.tag_states() {
+        let id = ObjectId::of(app);
+        if state.failures >= MAX_FAILURES {
+            let message = format!("cannot follow the tag {tag}");
+            notices.push(Finding::notice("TagNotFollowed", id, message).evidence(state.error));
+        } else if app.spec.images.get(&tag) == Some(&state.pinned) && state.latest != state.pinned {
+            let deploys = app.spec.follow.get(&tag).is_some_and(|it| it.deploy);
+            let reason = if state.has_tried(&state.latest) {
+                "the App has had that image before, so it is not deployed automatically"
+            } else {
+                "it is deployed automatically when the App is ready, and none of its services is stopped"
+            };
+            let command =
+                format!("orlop compose -p {} up -d --pull always -n {}", app.name(), app.namespace());
+            let fix = Fix::guess("deploy the newest images, in the folder of the project").command(command);
+            let notice = Finding::notice("NewerImage", id, format!("has a newer image for the tag {tag}"));
+            notices.push(
+                notice.with_evidence(deploys.then(|| reason.to_owned())).fix(fix.risk(Risk::RestartsPods)),
+            );
+        }
+    }
+    notices
 }
 
 /// Returns what is not healthy about the objects. The others than workloads count when a rollout has applied them all.

@@ -31,7 +31,12 @@ const RULES: &[RoleRuleSpec] = &[
         &["controllerrevisions", "daemonsets", "deployments", "replicasets", "statefulsets"],
         &["list"],
     ),
-    (&[GROUP], &[APPS], &["list"]),
+    (&[GROUP], &[APPS], &["list", "patch"]),
+    // A followed tag is looked up with pull secrets, and admission authorizes the writes that its revision leads to.
+    (&[""], &["secrets", "serviceaccounts"], &["get"]),
+    (&["apps"], &["daemonsets", "deployments", "statefulsets"], &["create", "patch"]),
+    (&["batch"], &["cronjobs"], &["create", "patch"]),
+    (&["batch"], &["jobs"], &["create", "delete"]),
     (&["batch"], &["cronjobs", "jobs"], &["list"]),
 ];
 

@@ -150,7 +150,7 @@ fn configured(member: &Member<'_>) -> Vec<Address> {
     let defined: Vec<&String> = aliases.flat_map(|alias| alias.hostnames.iter().flatten()).collect();
 
     let mut found = addresses::in_variables(&environment);
-    found.retain(|address| !defined.contains(&&address.host) && !is_host_gateway(&member.pod, &address.host));
+    found.retain(|address| !defined.contains(&&address.host) && !is_host_gateway(member.pod, &address.host));
     found
 }
 

@@ -1,0 +1,266 @@
+//! Checks the tags that Apps follow, and writes what [`api_typed::app::follow`] decides.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::json::fields::{items, text};
+use api::names::is_dns1123_subdomain;
+use api_typed::app::follow::{self, DEFAULT_INTERVAL, FollowedTag, MAX_FAILURES, MIN_INTERVAL, TagState};
+use api_typed::app::{APP_LABEL, App, AppSpec, CHANGE_CAUSE};
+use api_typed::object::Object as _;
+use axum::body::Body;
+use futures::{StreamExt as _, stream};
+use http::{Method, StatusCode};
+use k8s_openapi::api::apps::v1::ControllerRevision;
+use k8s_openapi::api::core::v1::Secret;
+use nodeagent_core::keyring::Keyring;
+use oci::name::{DEFAULT_TAG, FETCHED_PREFIX};
+use oci::{Digest, ImageName};
+use registry_core::node_api::{TAG_PATH, TagQuery};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{FailureLog, ROUND_INTERVAL};
+use crate::clock::{Instant, sleep, timeout};
+use crate::error::Error;
+use crate::nodes::Nodes;
+use crate::objects::GROUP;
+use crate::registry::Registry;
+
+const PARALLEL_CHECKS: usize = 8;
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of pull secrets that are read for one check.
+const MAX_PULL_SECRETS: usize = 16;
+
+/// Time of the last check, by the UID of the App, the tag, and the image that the App had for it.
+type Checks = BTreeMap<[String; 3], Instant>;
+
+#[derive(Deserialize)]
+struct List<T> {
+    items: Vec<T>,
+}
+
+/// Check of one tag of an App.
+#[derive(Clone, Copy)]
+struct Check<'a> {
+    registry: &'a Registry,
+    app: &'a App,
+    reference: &'a str,
+    deploys: bool,
+}
+
+/// Checks tags forever.
+pub(super) async fn run(registry: &Registry) {
+    let mut checks = Checks::new();
+    let mut pause = ROUND_INTERVAL;
+    let mut log = FailureLog::default();
+    loop {
+        sleep(pause).await;
+        let result = round(registry, &mut checks).await;
+        log.record("follow tags", result.map(|next| pause = next));
+    }
+}
+
+/// Checks the tag of each App that has waited longest, so that slow registries cannot take the time of other Apps.
+/// Returns the time until the next round.
+async fn round(registry: &Registry, checks: &mut Checks) -> Result<Duration, Error> {
+    let list: List<Value> =
+        registry.objects.get(&format!("{GROUP}/apps?labelSelector={}", follow::LABEL)).await?;
+    // Error ignored: the App controller reports an App that it cannot read.
+    let apps: Vec<App> = list.items.iter().filter_map(|app| App::deserialize(app).ok()).collect();
+    let current: Vec<_> =
+        apps.iter().flat_map(|app| app.spec.follow.keys().map(move |tag| key(app, tag))).collect();
+    checks.retain(|key, _| current.contains(key));
+
+    let mut pending = Vec::new();
+    for app in apps.iter().filter(|app| app.is_settled()) {
+        let tags = app.spec.follow.iter().map(|(name, tag)| (checks.get(&key(app, name)), name, tag));
+        let due = tags.filter(|(last, _, tag)| last.is_none_or(|last| last.elapsed() >= interval(tag)));
+        if let Some((_, reference, tag)) =
+            due.max_by_key(|(last, ..)| last.map_or(Duration::MAX, Instant::elapsed))
+        {
+            let check = Check { registry, app, reference, deploys: tag.deploy };
+            pending.push(async move { (key(app, reference), check.run().await) });
+        }
+    }
+
+    let mut results = stream::iter(pending).buffer_unordered(PARALLEL_CHECKS);
+    while let Some((key, result)) = results.next().await {
+        match result {
+            // The App has changed meanwhile, and the next round sees that.
+            Err(error) if error.status == StatusCode::CONFLICT => continue,
+            Err(error) => tracing::warn!(tag = key[1], "cannot record the check of a tag: {}", error.message),
+            Ok(()) => {}
+        }
+        checks.insert(key, Instant::now());
+    }
+    Ok(apps.iter().flat_map(|app| app.spec.follow.values()).map(interval).fold(ROUND_INTERVAL, Duration::min))
+}
+
+fn key(app: &App, reference: &str) -> [String; 3] {
+    [app.uid(), reference, pinned(app, reference)].map(str::to_owned)
+}
+
+fn pinned<'a>(app: &'a App, reference: &str) -> &'a str {
+    app.spec.images.get(reference).map_or("", String::as_str)
+}
+
+fn interval(tag: &FollowedTag) -> Duration {
+    Duration::from_secs(tag.interval_seconds.unwrap_or(DEFAULT_INTERVAL).max(MIN_INTERVAL).into())
+}
+
+// === impl Check ===
+
+impl Check<'_> {
+    /// Checks one tag, and records the result or the failure on the App.
+    async fn run(self) -> Result<(), Error> {
+        let Self { app, reference, .. } = self;
+        let mut state = app.tag_states().remove(reference).unwrap_or_default();
+        state.add_tried(pinned(app, reference));
+
+        match self.update(state.clone()).await {
+            Err(error) if error.status != StatusCode::CONFLICT => {
+                state.failures = state.failures.saturating_add(1).min(MAX_FAILURES);
+                state.error = format!("{:.300}", error.message);
+                self.write(state, json!({})).await
+            }
+            result => result,
+        }
+    }
+
+    /// Records the image that a tag has now. If the App has never had that, it becomes a revision with the same write.
+    async fn update(self, state: TagState) -> Result<(), Error> {
+        let Self { registry, app, reference, .. } = self;
+        let latest = self.latest_image().await?;
+        let mut state = TagState {
+            pinned: pinned(app, reference).to_owned(),
+            latest,
+            tried: state.tried,
+            ..TagState::default()
+        };
+        if !self.deploys || state.has_tried(&state.latest) {
+            return self.write(state, json!({})).await;
+        }
+
+        // A user may have deployed and undone the image since the last check.
+        let namespace = app.namespace();
+        let path = format!(
+            "/apis/apps/v1/namespaces/{namespace}/controllerrevisions?labelSelector={APP_LABEL}%3D{}",
+            app.name()
+        );
+        let stored: List<ControllerRevision> = registry.objects.get(&path).await?;
+        let latest = state.latest.clone();
+        let is_known = stored.items.iter().any(|revision| revision.data.0["images"][reference] == latest);
+        let spec = app.with_newer_image(reference, &latest, &stored.items).filter(|_| !is_known);
+        if is_known || spec.is_some() {
+            state.add_tried(&latest);
+        }
+
+        let cause = format!("{}{reference}", follow::CAUSE);
+        let change = spec.map_or(json!({}), |AppSpec { objects, images, .. }| {
+            let spec = json!({"objects": objects, "images": images, "rollbackTo": null, "stopJobs": null});
+            json!({"metadata": {"annotations": {CHANGE_CAUSE: cause}}, "spec": spec})
+        });
+        self.write(state, change).await
+    }
+
+    /// Sends a merge patch with the state of a tag, unless it changes nothing. It fails if the App has changed.
+    async fn write(self, state: TagState, mut patch: Value) -> Result<(), Error> {
+        let Self { registry, app, reference, .. } = self;
+        let mut states = app.tag_states();
+        if states.get(reference) == Some(&state) && patch["spec"].is_null() {
+            return Ok(());
+        }
+
+        states.insert(reference.to_owned(), state);
+        patch["metadata"]["annotations"][follow::STATES] = json!(states).to_string().into();
+        patch["metadata"]["resourceVersion"] = app.resource_version().into();
+        let path = format!("{GROUP}/namespaces/{}/apps/{}", app.namespace(), app.name());
+        registry.objects.submit(Method::PATCH, &path, &patch).await
+    }
+
+    /// Returns the image that a tag has now, where the App has got its present one: in the namespace, or in its registry.
+    async fn latest_image(self) -> Result<String, Error> {
+        let Self { registry, app, reference, .. } = self;
+        let namespace = app.namespace();
+        let advice = "log in to its registry on the computer that deploys, and deploy with --pull";
+        let Some((name, _)) = pinned(app, reference).split_once('@') else {
+            return Err(Error::unavailable(format!("the App has no digest for it; {advice}")));
+        };
+        let Ok(image) = name.parse::<ImageName>() else {
+            return Ok(format!("{name}@{}", self.in_registry().await?));
+        };
+        if image.namespace != namespace || image.repository.starts_with(&format!("{FETCHED_PREFIX}/")) {
+            return Err(Error::unavailable(format!("the App has only a copy of the image; {advice}")));
+        }
+
+        let tag = reference
+            .rsplit_once(':')
+            .map(|(_, tag)| tag)
+            .filter(|tag| !tag.contains('/'))
+            .unwrap_or(DEFAULT_TAG);
+        let repository = registry.objects.image(&image).await?;
+        let digest = repository.status.tags.get(tag);
+        let digest =
+            digest.ok_or_else(|| Error::unavailable(format!("{name} no longer has the tag {tag}")))?;
+        Ok(format!("{name}@{digest}"))
+    }
+
+    /// Lets a node look up a tag, with its mirrors. Only a node that has a pod of the namespace gets pull secrets.
+    async fn in_registry(self) -> Result<Digest, Error> {
+        let Self { registry, app, reference, .. } = self;
+        let mut nodes = registry.cluster.connected_nodes();
+        // Each check begins with another node, because one of them may lack a route to the registry.
+        let first = usize::from(rand::random::<u16>()) % nodes.len().max(1);
+        nodes.rotate_left(first);
+
+        let mut query = TagQuery {
+            namespace: app.namespace().to_owned(),
+            reference: reference.to_owned(),
+            credentials: Vec::new(),
+        };
+        let mut chosen = nodes.first();
+        for node in &nodes {
+            let has_pod = registry.cluster.has_pod(node, app.namespace()).await;
+            if has_pod.map_err(|error| Error::unavailable(error.to_string()))? {
+                let found = self.keyring().await?.lookup(reference);
+                query.credentials = found.into_iter().map(|it| (it.username, it.password)).collect();
+                chosen = Some(node);
+                break;
+            }
+        }
+
+        let node = chosen.ok_or_else(|| Error::unavailable("no node is connected"))?;
+        let body = (Body::from(json!(query).to_string()), None);
+        let lookup = async {
+            let answer = registry.copies.nodes.write(node, Method::POST, TAG_PATH, body).await?;
+            Nodes::json::<Digest>(node, answer).await
+        };
+        let answer = timeout(LOOKUP_TIMEOUT, lookup).await;
+        let answer =
+            answer.map_err(|_| Error::unavailable(format!("node {node}: the registry does not respond")))?;
+        answer.map_err(|error| Error::unavailable(error.to_string()))
+    }
+
+    /// Returns the pull secrets of the ServiceAccount `default`, which the pods of a Compose project get.
+    async fn keyring(self) -> Result<Keyring, Error> {
+        let Self { registry, app, .. } = self;
+        let path = format!("/api/v1/namespaces/{}", app.namespace());
+        let account: Value = registry.objects.get(&format!("{path}/serviceaccounts/default")).await?;
+
+        let mut keyring = Keyring::default();
+        for reference in items(&account["imagePullSecrets"]).iter().take(MAX_PULL_SECRETS) {
+            let name = text(&reference["name"]);
+            if !is_dns1123_subdomain(name) {
+                continue;
+            }
+            match registry.objects.get::<Secret>(&format!("{path}/secrets/{name}")).await {
+                // As in a pull, the other Secrets may do. The pods have events about this one.
+                Ok(secret) => drop(keyring.add(&secret)),
+                Err(error) if error.is_not_found() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(keyring)
+    }
+}
