@@ -11,7 +11,7 @@ mod rollback;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::field_error::FieldError;
-use api_typed::app::{APP_LABEL, App, AppSpec, CHANGED_BY, DATA_FROM, ObjectId};
+use api_typed::app::{APP_LABEL, App, AppSpec, CHANGED_BY, DATA_FROM, ObjectId, follow};
 use serde::Deserialize as _;
 
 use self::dry_run::DryRun;
@@ -30,24 +30,31 @@ fn handles(admission: &Admission<'_>) -> bool {
     admission.attributes.subresource.is_empty() && admission.call.resource.is(GROUP, APPS)
 }
 
-/// Records who changes the `spec`. No client can name another user, except by a restore.
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
-    if admission.attributes.operation == AdmissionOperation::Delete || admission.is_restore {
+    if admission.attributes.operation == AdmissionOperation::Delete {
         return Ok(());
     }
 
+    // With the label, the registry need not read the Apps that follow no tag.
+    let label = json!(new["spec"]["follow"].is_object().then_some("true"));
+    set_metadata(new, "labels", follow::LABEL, label);
+
+    // No client can name another author, except by a restore.
     let old = admission.attributes.old;
-    let is_changed = new["spec"] != old["spec"];
-    let author = if is_changed {
-        json!(admission.call.user.name)
-    } else {
-        old["metadata"]["annotations"][CHANGED_BY].clone()
-    };
-    if new["metadata"]["annotations"][CHANGED_BY] != author {
-        let metadata = object::object_field_mut(new, "metadata");
-        object::set_or_remove(object::map_field_mut(metadata, "annotations"), CHANGED_BY, author);
+    if new["spec"] == old["spec"] {
+        set_metadata(new, "annotations", CHANGED_BY, old["metadata"]["annotations"][CHANGED_BY].clone());
+    } else if !admission.is_restore {
+        set_metadata(new, "annotations", CHANGED_BY, json!(admission.call.user.name));
     }
     Ok(())
+}
+
+/// Sets a label or an annotation; `null` removes it.
+fn set_metadata(app: &mut Value, field: &str, key: &str, value: Value) {
+    if app["metadata"][field][key] != value {
+        let metadata = object::object_field_mut(app, "metadata");
+        object::set_or_remove(object::map_field_mut(metadata, field), key, value);
+    }
 }
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {

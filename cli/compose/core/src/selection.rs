@@ -4,13 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::app::{self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, WAIT_FOR};
+use api_typed::app::{self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, WAIT_FOR, skip_after_rollback};
 use compose_model::{Project, Service};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
-use crate::lifecycle::skip_after_rollback;
 use crate::names::service_label;
 use crate::outputs::Requirements;
 use crate::workload::joined_service;
@@ -99,7 +98,7 @@ impl Selected {
         let mut spec = if self.is_all() { translated } else { self.merge(running, translated) };
         spec.keep_stops_and_restarts(running);
 
-        for entry in spec.objects.iter_mut().filter(|entry| ObjectId::of(entry).workload_kind().is_some()) {
+        for entry in spec.objects.iter_mut().filter(|entry| ObjectId::of(entry).has_pods()) {
             // The number of pods of a Job changes only with a new run.
             let is_scaled = entry["metadata"]["annotations"][WAIT_FOR] == "started"
                 && running

@@ -2,9 +2,10 @@
 
 use api::registry::ResourceRegistry;
 use api_typed::annotations::{
-    ALL_PORTS, AUTO_EXPAND, CONTAINER_OPTIONS, DNS_ALIASES, DOCKER_DNS, IDLE_AFTER, SAME_NODE_AS,
+    ALL_PORTS, AUTO_EXPAND, CONTAINER_OPTIONS, DNS_ALIASES, DOCKER_DNS, HOST_GATEWAY, IDLE_AFTER,
+    SAME_NODE_AS,
 };
-use api_typed::app::{AppSpec, DEPENDS_ON};
+use api_typed::app::{AppSpec, DEPENDS_ON, template_owner};
 use api_typed::replication::{FAILOVER, REPLICATE};
 use compose_model::Project;
 use serde_json::{Value, json};
@@ -20,10 +21,11 @@ use crate::{
 };
 
 /// Annotations that other clusters ignore, and what they stand for.
-const ONLY_IN_ORLOP: [(&str, &str); 10] = [
+const ONLY_IN_ORLOP: [(&str, &str); 11] = [
     (ALL_PORTS, "reaching ports that are not declared"),
     (DNS_ALIASES, "further names of a service"),
     (DOCKER_DNS, "DNS at 127.0.0.11"),
+    (HOST_GATEWAY, "names for the node of a pod"),
     (CONTAINER_OPTIONS, "users by name, ulimits, init, stop signals, and filling volumes from images"),
     (AUTO_EXPAND, "volumes that grow"),
     (SAME_NODE_AS, "one node for the volumes of services that share some"),
@@ -69,6 +71,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     keys::check(cx);
     let extension = extension::of_project(cx);
     let images = images::resolve(cx);
+    let follow = images::followed_tags(cx);
     let members = member::members(cx, images);
     let workloads = workload::plan(cx, &members);
     let storage = storage::plan(cx, &extension);
@@ -96,6 +99,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
         objects: context.objects.into_values().map(|(object, _)| object).collect(),
         secrets: context.secrets.keys().cloned().collect(),
         images: context.pinned,
+        follow,
         rollout,
         ..AppSpec::default()
     };
@@ -135,7 +139,9 @@ fn validate(cx: &mut Context<'_>) {
 fn explain_plain(cx: &mut Context<'_>, has_unknown_images: bool) {
     let is_used = |cx: &Context<'_>, annotation: &str| {
         let has = |metadata: &Value| metadata["annotations"][annotation].is_string();
-        cx.objects.values().any(|(it, _)| has(&it["metadata"]) || has(&it["spec"]["template"]["metadata"]))
+        cx.objects
+            .values()
+            .any(|(it, _)| has(&it["metadata"]) || has(&template_owner(it)["spec"]["template"]["metadata"]))
     };
     let key = Key::default();
     for (annotation, meaning) in ONLY_IN_ORLOP {
