@@ -20,6 +20,9 @@ pub const CI: &str = "system:orlop:ci";
 /// Prefix of the user of a login. `NAME` follows, or `NAMESPACE:NAME` for a CI job.
 pub const USER_PREFIX: &str = "system:orlop:login:";
 
+/// Follows the name of an application in the namespace of a login for previews: `shop-pr-*`.
+pub const PREVIEWS: &str = "-pr-*";
+
 /// Namespace of the records.
 pub const NAMESPACE: &str = "kube-system";
 /// `type` of the records.
@@ -105,6 +108,11 @@ pub fn id(uid: &str) -> &str {
 /// Returns the name of the record, and of the RoleBinding of a CI job.
 pub fn object_name(uid: &str) -> String {
     format!("orlop-login-{}", id(uid))
+}
+
+/// Returns how the namespaces of a login for previews begin; `None` for any other user.
+pub fn preview_prefix(user: &str) -> Option<&str> {
+    user.strip_prefix(USER_PREFIX)?.split_once(':')?.0.strip_suffix('*')
 }
 
 // === impl Login ===

@@ -33,6 +33,7 @@ pub mod observation;
 pub mod pod;
 pub mod pod_failure;
 pub mod pod_identity;
+pub mod preview;
 pub mod replica_set;
 pub mod replicated_volume;
 pub mod replication;

@@ -32,6 +32,7 @@ mod pod_certificate_signing;
 mod pod_resize_validator;
 mod pod_security;
 mod pod_topology_labels;
+mod preview;
 mod priority;
 mod registry_status;
 mod replicated_claim;
@@ -57,6 +58,7 @@ pub(crate) use validating_admission_policy::type_checking::update_policy_status;
 const PLUGINS: &[plugin::Plugin] = &[
     namespace_lifecycle::PLUGIN,
     namespace_restore::PLUGIN,
+    preview::PLUGIN,
     limit_ranger::PLUGIN,
     service_account::PLUGIN,
     service_account_token::PLUGIN,

@@ -4,7 +4,8 @@ use api::names::is_dns1123_label;
 use api::registry::ResourceRegistry;
 use api::status::{GroupResource, Status};
 use api_admin::logins::{
-    CREATOR_KEY, Login, LoginRequest, NAMESPACE, SECRET_TYPE, USER_KEY, USER_PREFIX, check_name, object_name,
+    CREATOR_KEY, Login, LoginRequest, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, USER_PREFIX, check_name,
+    object_name,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -49,7 +50,10 @@ pub fn create(
                 "only root of a server gets a personal login; run `orlop login USER@SERVER`",
             ));
         }
-        Some(namespace) if is_dns1123_label(namespace) && !namespace.starts_with("kube-") => {
+        Some(namespace)
+            if is_dns1123_label(namespace.strip_suffix(PREVIEWS).unwrap_or(namespace))
+                && !namespace.starts_with("kube-") =>
+        {
             format!("{USER_PREFIX}{namespace}:{}", request.name)
         }
         Some(_) => {
@@ -139,6 +143,9 @@ mod tests {
             (ADMINISTRATORS, "deploy", Some("shop"), Some("shop:deploy")),
             (ADMINISTRATORS, "deploy", Some("kube-system"), None),
             (ADMINISTRATORS, "deploy", Some(""), None),
+            (ADMINISTRATORS, "deploy", Some("shop-pr-*"), Some("shop-pr-*:deploy")),
+            (ADMINISTRATORS, "deploy", Some("kube-pr-*"), None),
+            (ADMINISTRATORS, "deploy", Some("*"), None),
         ] {
             let namespace = namespace.map(str::to_owned);
             let request = LoginRequest { name: name.to_owned(), namespace, csr: String::new() };

@@ -84,6 +84,7 @@ pub fn restore(
     ops.extend(edit(backup, "", "nodes", &|node| disconnect(node, now)));
     ops.extend(edit(backup, "", "persistentvolumes", &stop_takeovers));
     ops.extend(edit(backup, GROUP, IMAGES, &|image| image["status"]["conditions"] = json!([])));
+    ops.extend(edit(backup, "", "namespaces", &|namespace| renew_preview(namespace, now)));
     if mode.is_test() {
         ops.extend(switch_off(backup));
     }
@@ -123,6 +124,13 @@ fn switch_off(backup: &Snapshot) -> Vec<Op> {
         ops.push(Op::Delete { key: storage_keys::object("", plural, NAMESPACE, name) });
     }
     ops
+}
+
+/// Gives a preview its whole lifetime, because the backup lacks its later deployments.
+fn renew_preview(namespace: &mut Value, now: Timestamp) {
+    if namespace["metadata"]["annotations"][api_typed::preview::TTL].is_string() {
+        namespace["metadata"]["annotations"][api_typed::preview::RENEWED] = now.to_string().into();
+    }
 }
 
 fn suspend_unless_ended(job: &mut Value) {

@@ -132,6 +132,9 @@ mod tests {
         assert!(matches!(parse("login root@a --name ada --address b"), Ok(None)));
         assert!(matches!(parse("login list --context a"), Ok(Some(LoginCommand::List { .. }))));
         assert!(matches!(parse("login ci a -n shop"), Ok(Some(LoginCommand::Ci(_)))));
+        assert!(
+            matches!(parse("login ci a -n shop --previews"), Ok(Some(LoginCommand::Ci(it))) if it.previews)
+        );
         assert!(parse("login").is_err());
     }
 

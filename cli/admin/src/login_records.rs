@@ -1,6 +1,6 @@
 //! Reads and deletes the records of logins.
 
-use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, SECRET_TYPE, USER_KEY, id, object_name};
+use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, id, object_name};
 use api_typed::object::ObjectKey;
 use client::core::object::{ObjectRef, RestMapping};
 use client::params::DeleteOptions;
@@ -59,9 +59,10 @@ pub async fn revoke_unbound(client: &Client, new: &Login) -> Result<()> {
     Ok(())
 }
 
-/// Returns the RoleBinding of a CI job; `None` for a person.
+/// Returns the RoleBinding of a CI job; `None` for a person, and for a login for previews.
 fn binding_of(login: &Login) -> Option<ObjectRef> {
-    let key = ObjectKey::new(login.namespace()?, object_name(&login.uid));
+    let key =
+        ObjectKey::new(login.namespace().filter(|it| !it.ends_with(PREVIEWS))?, object_name(&login.uid));
     Some(ObjectRef { resource: RestMapping::of::<RoleBinding>(), key })
 }
 

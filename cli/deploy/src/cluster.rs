@@ -1,12 +1,15 @@
 //! The App of a deployment, and what the cluster has for it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::app::{App, AppSpec, Phase};
 use api_typed::object::{Object as _, ObjectKey, TypedObject};
+use api_typed::preview;
 use client::core::object::ObjectRef;
-use client::params::ListParams;
+use client::core::writes::PatchType;
+use client::params::{ListParams, Patch};
 use client::{Client, ClientError};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
@@ -14,6 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kubectl::rollout::stored_revisions;
 pub use kubectl::rollout::unless_forbidden;
 use registry_core::Image;
+use serde_json::json;
 
 use crate::pod_security::{self, PodSecurity};
 
@@ -39,6 +43,8 @@ pub struct State {
     pub running: Option<AppSpec>,
     /// Whether the namespace exists. That is assumed if the user may not read it.
     pub has_namespace: bool,
+    /// Whether the namespace expires.
+    pub is_preview: bool,
     /// Pod Security level that it has or gets.
     pub pod_security: PodSecurity,
     /// Key of the hashes in the names of Secrets.
@@ -138,6 +144,7 @@ impl Target {
                 Some(None) => PodSecurity::NEW,
                 None => PodSecurity::UNKNOWN,
             },
+            is_preview: namespace.iter().flatten().any(|found| preview::ttl(found).is_some()),
             has_namespace: namespace.is_none_or(|found| found.is_some()),
             has_hash_key: key.is_some(),
             hash_key: key.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec()),
@@ -146,19 +153,24 @@ impl Target {
     }
 
     /// Creates the namespace and the key of the hashes, if they are missing. Another deployment may do that first. Sets the
-    /// Pod Security level that the user has confirmed.
-    pub async fn prepare(&self, state: &mut State) -> Result<()> {
+    /// Pod Security level that the user has confirmed, and renews a preview.
+    pub async fn prepare(&self, state: &mut State, ttl: Option<Duration>) -> Result<()> {
         let named = |name: &str| ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() };
         if !state.has_namespace {
-            let metadata = ObjectMeta {
+            let mut metadata = ObjectMeta {
                 name: Some(self.namespace.clone()),
                 ..pod_security::metadata(pod_security::BASELINE)
             };
+            let lifetime = ttl.map(|ttl| (preview::TTL.to_owned(), ttl.as_secs().to_string()));
+            metadata.annotations.get_or_insert_default().extend(lifetime);
             match self.client.create(&Namespace { metadata, ..Default::default() }).await {
                 Ok(_) => kubectl::report!("namespace/{} created", self.namespace),
                 Err(error) if error.is_already_exists() => {}
                 Err(error) => return Err(error).context("cannot create the namespace"),
             }
+        }
+        if state.is_preview || ttl.is_some() {
+            self.renew(ttl).await?;
         }
         if state.pod_security.must_raise {
             pod_security::raise(&self.client, &self.namespace).await?;
@@ -182,6 +194,25 @@ impl Target {
                 created.map(drop).with_context(|| format!("cannot create the Secret {}", self.key_name()))
             }
         }
+    }
+
+    /// Starts the lifetime of a preview again. The server refuses that for a namespace without one.
+    async fn renew(&self, ttl: Option<Duration>) -> Result<()> {
+        let mut annotations = json!({preview::RENEWED: null});
+        if let Some(ttl) = ttl {
+            annotations[preview::TTL] = ttl.as_secs().to_string().into();
+        }
+
+        let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations}}));
+        let name = &self.namespace;
+        match self.client.patch::<Namespace>(None, name, &patch).await {
+            Ok(_) => kubectl::report!("namespace/{name} is a preview, and its lifetime starts now"),
+            Err(error) if ttl.is_none() && error.code() == Some(403) => {
+                kubectl::report!("warning: namespace/{name} is a preview, and you may not renew it");
+            }
+            Err(error) => return Err(error).context("cannot renew the preview"),
+        }
+        Ok(())
     }
 
     /// Returns the name of the Secret with the key of the hashes. It outlasts the App.

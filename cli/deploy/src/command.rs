@@ -17,6 +17,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Deploy this directory, and serve it with a certificate", "orlop deploy --host shop.example.com"),
     ("Show what would change", "orlop deploy --dry-run"),
     ("Deploy whenever a file is saved", "orlop deploy --watch"),
+    ("Deploy a preview that is deleted after three days", "orlop deploy -n shop-pr-12 --ttl 72h"),
     ("Deploy manifests as the App shop", "orlop deploy -f k8s --name shop"),
 ];
 

@@ -199,7 +199,7 @@ impl Images {
     /// Creates the namespace, builds and fetches what is missing, and returns all images by their references.
     pub async fn store(mut self, deployment: &mut Deployment<'_>) -> Result<BTreeMap<String, Image>> {
         let Deployment { target, state, record, flags, .. } = deployment;
-        target.prepare(state).await?;
+        target.prepare(state, flags.ttl).await?;
         let has_missing = !self.pins.pending(&target.namespace).is_empty();
         self.pins.store_missing(target, record, flags).await?;
         // The digests of base images in the namespace are inputs of the builds.

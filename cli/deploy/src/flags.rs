@@ -60,6 +60,9 @@ pub struct RolloutArgs {
     /// Deploy again whenever a file is saved, until Ctrl+C
     #[arg(short, long, conflicts_with_all = ["wait", "output"])]
     pub watch: bool,
+    /// Make the new namespace a preview, which is deleted with all its data this long after its last deployment, such as 72h
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub ttl: Option<Duration>,
     /// Description of the revision in `orlop rollout history`. Default: "orlop deploy by USER"
     #[arg(short, long, value_name = "TEXT")]
     pub message: Option<String>,
@@ -151,4 +154,9 @@ impl StopTimeoutArgs {
             report!("warning: --timeout is ignored; set stop_grace_period in the Compose file");
         }
     }
+}
+
+#[test]
+fn ttl_is_a_duration() {
+    assert_eq!(crate::test_arguments::parse::<RolloutArgs>("--ttl 2h").ttl, Some(Duration::from_secs(7200)));
 }

@@ -122,6 +122,15 @@ impl Command<'_> {
 
         // Read the current state, and apply the flags to its record.
         let state = target.state().await?;
+        if flags.ttl.is_some() {
+            // A namespace from the project's name is usually production, also before its first deployment.
+            let is_allowed = session.namespace_given && (state.is_preview || !state.has_namespace);
+            anyhow::ensure!(
+                is_allowed,
+                "--ttl needs -n with a new namespace or a preview, not {}",
+                target.namespace
+            );
+        }
         let mut record = Record::last(&target, state.app.as_ref()).await?;
         let origin = source.origin;
         let last_origin = record.origin.replace(origin.clone());

@@ -9,6 +9,7 @@ pub mod node_lifecycle;
 pub mod pod_certificate_cleaner;
 pub mod pod_gc;
 pub mod pod_resource_claims;
+pub mod preview;
 pub mod resource_claim;
 pub mod resource_quota;
 pub mod root_ca;

@@ -60,6 +60,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| cluster::resource_quota::ResourceQuotaController);
     registry.add(|_| workloads::app::AppController::default());
     registry.add(|_| workloads::auto_rollback::AutoRollbackController::default());
+    registry.add(|_| cluster::preview::PreviewController::default());
 }
 
 /// Creates all controllers, with an empty cache.

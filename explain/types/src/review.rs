@@ -111,6 +111,9 @@ pub struct Problem {
     /// Host names of the first routes that are broken because of it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<String>,
+    /// Whether its cause is in a preview, or is the planned absence of a host. It then sends no alert, and delays no reboot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_tolerated: bool,
 }
 
 // === impl Answer ===

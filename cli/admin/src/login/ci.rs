@@ -26,6 +26,9 @@ const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 pub struct CiLoginArgs {
     /// Name of the CI job in the audit log
     name: String,
+    /// Give no access to the namespace itself. The job can create, use and delete up to 20 previews NAMESPACE-pr-*
+    #[arg(long)]
+    pub(super) previews: bool,
     #[command(flatten)]
     connection: GlobalArgs,
 }
@@ -41,7 +44,7 @@ pub async fn run(arguments: &CiLoginArgs) -> Result<()> {
     let key = NewKey::generate()?;
     let request = LoginRequest {
         name: arguments.name.clone(),
-        namespace: Some(namespace.to_owned()),
+        namespace: Some(format!("{namespace}{}", if arguments.previews { logins::PREVIEWS } else { "" })),
         csr: key.csr.clone(),
     };
     let response: LoginResponse = admin_client::post(client, logins::CREATE, &request).await?;
@@ -51,7 +54,7 @@ pub async fn run(arguments: &CiLoginArgs) -> Result<()> {
 
     // A login whose kubeconfig nobody gets must not stay in the list.
     let credentials = Credentials::new(&session.cluster().server, &key, &response);
-    let granted = grant(client, &login, namespace).await;
+    let granted = if arguments.previews { Ok(()) } else { grant(client, &login, namespace).await };
     if let Err(error) = granted.and_then(|()| print_kubeconfig(arguments, &credentials, namespace)) {
         let revoked = login_records::revoke(client, &login).await;
         return Error::all(std::iter::once(error).chain(revoked.err()).collect());

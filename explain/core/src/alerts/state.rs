@@ -80,7 +80,12 @@ impl State {
         elapsed: Duration,
         now: Timestamp,
     ) -> usize {
-        let broken = || answer.problems.iter().filter(|problem| problem.verdict == Verdict::Broken);
+        let broken = || {
+            answer
+                .problems
+                .iter()
+                .filter(|problem| problem.verdict == Verdict::Broken && !problem.is_tolerated)
+        };
         self.alerts.retain_mut(|alert| {
             let problem = broken().find(|problem| alert.is_about(problem));
             match (alert.phase, problem) {

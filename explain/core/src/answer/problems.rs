@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::summary;
 use crate::context::Context;
+use crate::kinds::backups::is_preview;
 use crate::kinds::symptoms::is_route;
 
 /// Maximum number of problems in an answer.
@@ -223,10 +224,16 @@ impl Results {
             let (problem, affected) = self.groups.entry(key).or_insert_with(|| {
                 let fixes = chain.iter().rev().flat_map(|link| link.fixes.iter().cloned()).collect();
                 let cause = Finding { fixes, ..root.clone() };
-                (Problem { verdict: finding.verdict, cause, ..Problem::default() }, BTreeSet::new())
+                let is_tolerated = is_preview(cx, &root.object.namespace);
+                (
+                    Problem { verdict: finding.verdict, cause, is_tolerated, ..Problem::default() },
+                    BTreeSet::new(),
+                )
             });
 
             problem.verdict = problem.verdict.max(finding.verdict);
+            // A preview can break what is outside it, for example with a webhook.
+            problem.is_tolerated &= root.object.namespace.is_empty() || id.namespace == root.object.namespace;
             affected.insert(id.clone());
             for site in &sites {
                 if problem.sites.len() < MAX_SITES && !problem.sites.contains(site) {

@@ -227,10 +227,17 @@ fn was_due_twice(cx: &Context<'_>, record: &BackupRecord, since: Timestamp) -> b
     second.is_some_and(|due| cx.age(due) > START_TIME)
 }
 
+/// Whether the caller can see that a namespace expires.
+pub(crate) fn is_preview(cx: &Context<'_>, name: &str) -> bool {
+    let is_visible = !name.is_empty() && cx.may_get("", "namespaces", "", name);
+    is_visible
+        && matches!(cx.get::<Namespace>("", name), Ok(Some(it)) if api_typed::preview::ttl(&it).is_some())
+}
+
 /// Returns the finding that a bound claim has no recent backup.
 pub(super) fn of_claim(cx: &Context<'_>, claim: &PersistentVolumeClaim, is_local: bool) -> Option<Finding> {
     let is_ephemeral = claim.controller().is_some_and(|owner| owner.kind == "Pod");
-    if backup::is_excluded(claim) || is_ephemeral {
+    if backup::is_excluded(claim) || is_ephemeral || is_preview(cx, claim.namespace()) {
         return None;
     }
 

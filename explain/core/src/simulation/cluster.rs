@@ -54,7 +54,7 @@ const POLL_PERIOD: Duration = Duration::from_secs(400);
 const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
 
 /// Controllers that need keys, metrics or CSI drivers, or that act because time passes.
-const DISABLED: [&str; 11] = [
+const DISABLED: [&str; 12] = [
     "attachdetach-controller",
     "auto-rollback-controller",
     "certificate-controller",
@@ -62,6 +62,7 @@ const DISABLED: [&str; 11] = [
     "horizontal-pod-autoscaler",
     "node-ipam-controller",
     "podcertificaterequestcleaner",
+    "preview-controller",
     "root-ca-cert-publisher",
     "scale-to-zero-controller",
     "serviceaccount-token-controller",

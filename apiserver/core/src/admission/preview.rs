@@ -1,0 +1,170 @@
+//! Preview: sets the start of the lifetime of a preview, keeps other namespaces from getting one, and limits the
+//! namespaces of logins for previews (ADR 081). Kubernetes does not have this plugin.
+
+use api::registry::ResourceRegistry;
+use api_admin::logins::preview_prefix;
+use api_typed::preview::{CREATOR, RENEWED, TTL};
+use store_core::{Compare, Condition, Txn};
+
+use super::plugin::prelude::*;
+use crate::{errors, json_scan, storage_keys, system_objects};
+
+pub const PLUGIN: Plugin =
+    Plugin { handles: |admission| admission.call.is(kinds::NAMESPACE), mutate, validate };
+
+/// Maximum lifetime of the previews of a login.
+const MAX_TTL_SECONDS: u32 = 30 * 24 * 3600;
+/// Maximum number of previews of a login.
+const MAX_PREVIEWS: usize = 20;
+/// Key that each creation by a login writes, so that concurrent ones cannot exceed the limit.
+const LOCK: &str = "/claims/previews";
+
+fn annotation<'a>(namespace: &'a Value, key: &str) -> Option<&'a str> {
+    namespace["metadata"]["annotations"][key].as_str()
+}
+
+fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
+    let user = &admission.call.user.name;
+    let is_new = admission.creates(kinds::NAMESPACE);
+    let Some(ttl) = annotation(new, TTL).map(str::to_owned) else { return Ok(()) };
+
+    // Labels could select the namespace for the NetworkPolicies and Gateways of others, and finalizers could keep it.
+    if is_new && preview_prefix(user).is_some() {
+        let name = meta(new, "name").to_owned();
+        let labels =
+            json!({"kubernetes.io/metadata.name": name, "pod-security.kubernetes.io/enforce": "baseline"});
+        new["metadata"] = json!({"name": name, "labels": labels, "annotations": {TTL: ttl, CREATOR: user}});
+        new["spec"] = json!({});
+    }
+
+    let is_renewed = is_new || annotation(new, RENEWED) != annotation(admission.attributes.old, RENEWED);
+    let annotations = object::map_field_mut(object::meta_mut(new), "annotations");
+    if admission.is_restore {
+        // Whoever restores a namespace wants to keep it.
+        annotations.retain(|key, _| ![TTL, RENEWED, CREATOR].contains(&key.as_str()));
+    } else if is_renewed {
+        annotations.insert(RENEWED.to_owned(), admission.call.now.to_string().into());
+    }
+    Ok(())
+}
+
+fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
+    let user = &admission.call.user.name;
+    if let Some(why) = refusal(user, admission.attributes.old, new) {
+        return Err(admission.forbidden(new, why));
+    }
+
+    if admission.creates(kinds::NAMESPACE) && preview_prefix(user).is_some() {
+        return grant(admission, new);
+    }
+    Ok(())
+}
+
+/// Returns why a user may not write a namespace. `old` is null for a creation, and `new` for a deletion.
+fn refusal(user: &str, old: &Value, new: &Value) -> Option<String> {
+    let ttl = annotation(new, TTL).map(str::parse::<u32>);
+    if matches!(ttl, Some(Ok(0) | Err(_))) {
+        return Some(format!("the annotation {TTL} must be a positive number of seconds"));
+    }
+    if ttl.is_some() && !old.is_null() && annotation(old, TTL).is_none() {
+        return Some("it has no expiry, and only a new namespace can get one".to_owned());
+    }
+
+    let prefix = preview_prefix(user)?;
+    let existing = if old.is_null() { new } else { old };
+    let has_expiry = new.is_null() || matches!(ttl, Some(Ok(..=MAX_TTL_SECONDS)));
+    let is_own = meta(existing, "name").starts_with(prefix) && annotation(existing, CREATOR) == Some(user);
+    if !is_own || !has_expiry || annotation(existing, TTL).is_none() {
+        return Some(format!(
+            "this login only has its own namespaces {prefix}*, with a --ttl of at most 720h"
+        ));
+    }
+
+    let is_changed = !new.is_null() && fixed_metadata(new) != fixed_metadata(existing);
+    is_changed.then(|| "this login can only change the expiry".to_owned())
+}
+
+/// Returns the metadata that a login for previews cannot change.
+fn fixed_metadata(namespace: &Value) -> [Value; 4] {
+    let mut fields = ["annotations", "labels", "finalizers", "ownerReferences"]
+        .map(|it| namespace["metadata"][it].clone());
+    object::map_of(&mut fields[0]).retain(|key, _| key != TTL && key != RENEWED);
+    fields
+}
+
+/// Gives the login the role `edit` in its new namespace, unless it has too many.
+fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
+    let call = admission.call;
+    let snapshot = call.state.snapshot;
+    let prefix = storage_keys::prefix("", kinds::NAMESPACE.names.plural);
+    let own = snapshot.prefix(prefix.as_bytes()).filter(|(_, entry)| {
+        json_scan::text(&entry.value(), &["metadata", "annotations", CREATOR]).as_deref()
+            == Some(call.user.name.as_str())
+    });
+    if own.count() >= MAX_PREVIEWS {
+        let why =
+            format!("this login has {MAX_PREVIEWS} previews; delete one with `orlop delete namespace NAME`");
+        return Err(admission.forbidden(new, why));
+    }
+
+    let expect =
+        snapshot.get(LOCK.as_bytes()).map_or(Condition::Absent, |it| Condition::Revision(it.mod_revision));
+    admission.txn.compares.push(Compare { key: LOCK.into(), expect });
+    admission.txn.ops.extend(Txn::put(LOCK, "").ops);
+
+    let names = &kinds::ROLE_BINDING.names;
+    let bindings = ResourceRegistry::builtin().by_type("rbac.authorization.k8s.io/v1", names.kind);
+    let bindings = bindings.ok_or_else(|| errors::internal("RoleBindings are not served"))?;
+    let binding = json!({
+        "metadata": {"name": "orlop-preview", "namespace": meta(new, "name")},
+        "roleRef": {"apiGroup": names.group, "kind": kinds::CLUSTER_ROLE.names.kind, "name": "edit"},
+        "subjects": [{"apiGroup": names.group, "kind": "User", "name": call.user.name}],
+    });
+    // Admission has no random numbers, so the UID is derived from that of the namespace.
+    let uid = format!("00000000{}", meta(new, "uid").trim_start_matches(|it: char| it != '-'));
+    admission.txn.ops.push(system_objects::put_object(bindings, binding, &uid, call.now));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOGIN: &str = "system:orlop:login:shop-pr-*:ci";
+
+    fn namespace(name: &str, ttl: Option<&str>, creator: &str) -> Value {
+        json!({"metadata": {"name": name, "annotations": {TTL: ttl, CREATOR: creator}}})
+    }
+
+    #[test]
+    fn only_a_new_namespace_gets_an_expiry() {
+        let preview = namespace("shop", Some("60"), "");
+        let permanent = namespace("shop", None, "");
+        assert_eq!(refusal("ada", &Value::Null, &preview), None);
+        assert_eq!(refusal("ada", &preview, &permanent), None);
+        assert!(refusal("ada", &permanent, &preview).is_some());
+        assert!(refusal("ada", &Value::Null, &namespace("shop", Some("0"), "")).is_some());
+    }
+
+    #[test]
+    fn login_only_creates_renews_and_deletes_its_own_previews() {
+        let own = namespace("shop-pr-1", Some("60"), LOGIN);
+        let kept = namespace("shop-pr-1", None, LOGIN);
+        let mut labelled = own.clone();
+        labelled["metadata"]["labels"] = json!({"a": "b"});
+
+        for (old, new, is_allowed) in [
+            (&Value::Null, &own, true),
+            (&own, &namespace("shop-pr-1", Some("2592000"), LOGIN), true),
+            (&own, &Value::Null, true),
+            (&own, &namespace("shop-pr-1", Some("2592001"), LOGIN), false),
+            (&own, &labelled, false),
+            (&own, &kept, false),
+            (&kept, &Value::Null, false),
+            (&Value::Null, &namespace("shop", Some("60"), LOGIN), false),
+            (&namespace("shop-pr-1", Some("60"), "other"), &Value::Null, false),
+        ] {
+            assert_eq!(refusal(LOGIN, old, new).is_none(), is_allowed, "{old} {new}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! What a login for previews may do beyond the RoleBindings in its namespaces (ADR 081).
+
+use api::kinds;
+use api_admin::logins::preview_prefix;
+use api_typed::preview::CREATOR;
+use store_core::Snapshot;
+
+use crate::authorizer::AuthzAttributes;
+use crate::user::User;
+use crate::{json_scan, storage_keys};
+
+/// Whether the user is such a login, and may make the request. The admission plugin Preview limits its writes.
+pub(super) fn allows(snapshot: &Snapshot, user: &User, attributes: &AuthzAttributes<'_>) -> bool {
+    let Some(prefix) = preview_prefix(&user.name) else { return false };
+    let AuthzAttributes { verb, group, resource, subresource, .. } = *attributes;
+    let namespaces = kinds::NAMESPACE.names.plural;
+    let is_namespace = group.is_empty() && resource == namespaces && subresource.is_empty();
+    if is_namespace && verb == "create" {
+        return true;
+    }
+
+    let name = if is_namespace { attributes.name } else { attributes.namespace };
+    if !name.starts_with(prefix) {
+        return false;
+    }
+
+    // A deployment reads before it creates its namespace. A watch could outlast the creation by somebody else.
+    let Some(entry) = snapshot.get(&storage_keys::object("", namespaces, "", name)) else {
+        let is_read =
+            matches!(verb, "get" | "list") && subresource.is_empty() && is_namespaced(group, resource);
+        return is_read || (is_namespace && matches!(verb, "get" | "delete"));
+    };
+    let stored = entry.value();
+    let creator = json_scan::text(&stored, &["metadata", "annotations", CREATOR]);
+    is_namespace
+        && matches!(verb, "get" | "patch" | "delete")
+        && creator.as_deref() == Some(user.name.as_str())
+}
