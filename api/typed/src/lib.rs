@@ -34,6 +34,7 @@ pub mod pod;
 pub mod pod_failure;
 pub mod pod_identity;
 pub mod preview;
+pub mod reboot;
 pub mod replica_set;
 pub mod replicated_volume;
 pub mod replication;

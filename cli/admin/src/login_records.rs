@@ -66,7 +66,8 @@ fn binding_of(login: &Login) -> Option<ObjectRef> {
     Some(ObjectRef { resource: RestMapping::of::<RoleBinding>(), key })
 }
 
-fn unless_missing(result: Result<(), ClientError>) -> Result<()> {
+/// Returns the result of a deletion, for which a missing object is no error.
+pub fn unless_missing(result: Result<(), ClientError>) -> Result<()> {
     match result {
         Err(error) if !error.is_not_found() => Err(error.into()),
         _ => Ok(()),

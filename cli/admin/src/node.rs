@@ -5,6 +5,7 @@
 
 mod add;
 mod add_plan;
+mod auto_reboot;
 mod binary;
 mod cidrs;
 mod cluster;
@@ -46,6 +47,9 @@ enum NodeCommand {
     Remove(Box<remove::NodeRemoveArgs>),
     /// End the access of a host that was broken into, replace the keys that it knew, and list the Secrets that it could read
     Exclude(Box<exclude::NodeExcludeArgs>),
+    /// Let hosts reboot by themselves when their updates need that
+    #[command(subcommand)]
+    AutoReboot(auto_reboot::AutoRebootCommand),
     /// Let a restored cluster take over the surviving nodes of its original. They never go back
     TakeOver {
         #[command(flatten)]
@@ -60,6 +64,7 @@ pub fn run(arguments: &NodeArgs) -> RunningCommand<'_> {
             NodeCommand::Add(arguments) => add::run(arguments).await,
             NodeCommand::Remove(arguments) => remove::run(arguments).await,
             NodeCommand::Exclude(arguments) => exclude::run(arguments).await,
+            NodeCommand::AutoReboot(command) => auto_reboot::run(command).await,
             NodeCommand::TakeOver { connection } => restored_cluster::take_over(connection).await,
         }
     })

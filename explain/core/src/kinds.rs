@@ -54,6 +54,7 @@ mod template_images;
 mod alerting;
 mod components;
 mod keys;
+pub(crate) mod reboot;
 mod restored_cluster;
 mod servers;
 mod upgrade;
@@ -78,6 +79,7 @@ pub fn registry() -> Registry {
     registry.add_amendment(overlay_network::amend_node);
     registry.add_amendment(node::amend);
     registry.add_amendment(node::amend_storage);
+    registry.add_amendment(reboot::amend);
     registry.add(persistent_volume::explain);
     registry.add(persistent_volume_claim::explain);
     registry.add_amendment(persistent_volume_claim::amend);

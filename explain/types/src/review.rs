@@ -119,6 +119,27 @@ pub struct Problem {
 // === impl Answer ===
 
 impl Answer {
+    /// Whether the summary has a finding about an upgrade.
+    pub fn has_upgrade(&self) -> bool {
+        self.summary
+            .iter()
+            .flat_map(|it| &it.findings)
+            .any(|it| it.object == ObjectId::part("Upgrade", &it.object.name))
+    }
+
+    /// Whether all was checked, and nothing is broken, unknown or starting, apart from tolerated problems and those with
+    /// the reason `except`.
+    pub fn is_settled(&self, except: &str) -> bool {
+        let is_bad =
+            |it: &Problem| it.verdict >= Verdict::Unknown && !it.is_tolerated && it.cause.reason != except;
+        let is_quiet =
+            |it: &Summary| it.omitted == 0 && it.findings.iter().all(|it| it.verdict != Verdict::Starting);
+        let is_complete = self.omitted_problems == 0
+            && self.unchecked_namespaces.is_empty()
+            && self.missing_permissions.is_empty();
+        is_complete && self.summary.as_ref().is_some_and(is_quiet) && !self.problems.iter().any(is_bad)
+    }
+
     /// Returns the fix to recommend for each root cause of the findings, without duplicates.
     ///
     /// It is the first one with requests, from the root cause upwards, or else the first advice.
@@ -149,4 +170,21 @@ impl Answer {
         }
         fixes
     }
+}
+
+#[test]
+fn unknown_and_starting_are_not_settled() {
+    let answer = |verdict, is_tolerated| Answer {
+        problems: vec![Problem { verdict, is_tolerated, ..Problem::default() }],
+        summary: Some(Summary {
+            findings: vec![Finding { verdict, ..Finding::default() }],
+            ..Summary::default()
+        }),
+        ..Answer::default()
+    };
+    assert!(answer(Verdict::Notice, false).is_settled("A"));
+    assert!(answer(Verdict::Broken, true).is_settled("A"));
+    assert!(!answer(Verdict::Unknown, false).is_settled("A"));
+    assert!(!answer(Verdict::Starting, false).is_settled("A"));
+    assert!(!Answer::default().is_settled("A"));
 }

@@ -86,7 +86,8 @@ impl Members {
         findings
     }
 
-    fn voters(&self) -> usize {
+    /// Returns the number of voters.
+    pub fn voters(&self) -> usize {
         self.list.iter().filter(|member| is_voter(member)).count()
     }
 

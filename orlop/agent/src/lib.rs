@@ -28,6 +28,7 @@ mod node_args;
 mod node_machine;
 mod pod_probes;
 mod pod_routes;
+mod reboot;
 pub mod reset;
 pub mod server_agent;
 mod server_list;
@@ -163,6 +164,7 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
         mode = requests.stop() => return exit_with(Some(mode)),
     };
     let requests = requests.or_restart(found_duplicate);
+    tokio::spawn(reboot::follow(file.role.clone(), informers.clone()));
 
     tokio::spawn(may_block(cert_reload::follow(file.clone(), client.clone(), shutdown.clone())));
     let renews = matches!(requests, StopRequests::Signals { .. });

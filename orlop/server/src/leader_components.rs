@@ -29,6 +29,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
+use crate::auto_reboot;
 use crate::backup_checks;
 use crate::backup_commands::BackupCommands;
 use crate::backup_metrics;
@@ -48,6 +49,8 @@ pub const SCHEDULER: &str = "system:kube-scheduler";
 const MANIFEST_APPLIER: &str = "system:orlop:manifests";
 /// User that writes the records for `orlop status`, and the events of scheduled backups.
 const STATUS_WRITER: &str = "system:orlop:status";
+/// User that drains nodes for automatic reboots.
+const REBOOTER: &str = "system:orlop:auto-reboot";
 
 /// Components that a server does not run, because they run as separate processes.
 #[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,6 +148,9 @@ impl LeaderComponents {
         if !is_test {
             let alerter = self.client(User::authenticated(apiserver::ALERTS, &[]));
             running.spawn(alerts::run(alerter.with_fencing(term), informers.clone(), shutdown.clone()));
+            let rebooter = self.client(User::authenticated(REBOOTER, &["system:masters".to_owned()]));
+            let reboots = auto_reboot::run(rebooter.with_fencing(term), informers.clone());
+            tokio::spawn(shutdown.clone().run_until_cancelled_owned(reboots));
         }
         running.spawn(self.registry.clone().maintain(shutdown.clone()));
         if !self.disabled.disable_scheduler {

@@ -4,6 +4,7 @@
 //! controllers as separate processes ([`standalone`]).
 
 pub mod audit;
+mod auto_reboot;
 mod backup_checks;
 pub mod backup_commands;
 mod backup_metrics;

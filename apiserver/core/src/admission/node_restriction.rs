@@ -8,6 +8,7 @@ use api::component::pod_references::{self, is_mirror};
 use api::json::fields::entries;
 use api_typed::annotations::SSH_DESTINATION;
 use api_typed::node::{CONTROL_PLANE_LABEL, PROMOTION_ANNOTATION};
+use api_typed::reboot::REBOOT;
 use api_typed::replication::ASSIGNMENT_PREFIX;
 use store_core::Txn;
 
@@ -98,13 +99,13 @@ fn register_node(call: &RequestContext<'_>, node: &mut Value, txn: &mut Txn) -> 
     Ok(())
 }
 
-/// A node may not choose the host to which `orlop node remove` logs in, start its own promotion, or give itself a
+/// A node may not choose the host to which `orlop node remove` logs in, start its own promotion or reboot, or give itself a
 /// role for a replicated volume.
 fn check_annotations(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) -> Result<(), ApiError> {
     let annotations = [new, old].map(|node| node["metadata"]["annotations"].as_object());
     let keys = annotations.into_iter().flatten().flat_map(|it| it.keys()).map(String::as_str);
     let assignments = keys.filter(|key| key.starts_with(ASSIGNMENT_PREFIX));
-    for key in assignments.chain([SSH_DESTINATION, PROMOTION_ANNOTATION]) {
+    for key in assignments.chain([SSH_DESTINATION, PROMOTION_ANNOTATION, REBOOT]) {
         if new["metadata"]["annotations"][key] != old["metadata"]["annotations"][key] {
             let why = format!("node {own:?} is not allowed to modify the annotation {key}");
             return Err(call.forbidden(own, why));

@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::summary;
 use crate::context::Context;
 use crate::kinds::backups::is_preview;
+use crate::kinds::reboot::is_planned;
 use crate::kinds::symptoms::is_route;
 
 /// Maximum number of problems in an answer.
@@ -224,7 +225,7 @@ impl Results {
             let (problem, affected) = self.groups.entry(key).or_insert_with(|| {
                 let fixes = chain.iter().rev().flat_map(|link| link.fixes.iter().cloned()).collect();
                 let cause = Finding { fixes, ..root.clone() };
-                let is_tolerated = is_preview(cx, &root.object.namespace);
+                let is_tolerated = is_preview(cx, &root.object.namespace) || is_planned(cx, &root.object);
                 (
                     Problem { verdict: finding.verdict, cause, is_tolerated, ..Problem::default() },
                     BTreeSet::new(),

@@ -1,0 +1,107 @@
+//! `orlop node auto-reboot`: turns automatic reboots of hosts on and off (ADR 082).
+
+use api_admin::leader_records::{KEY, NAMESPACE};
+use api_typed::object::Object as _;
+use api_typed::reboot::{SETTINGS, Settings};
+use clap::{Args, Subcommand};
+use client::params::{DeleteOptions, ListParams};
+use explain_types::plan::{PlanSpec, render};
+use explain_types::servers::Members;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::error::{Result, message};
+use kubectl::{confirmation, report};
+use serde_json::json;
+
+use crate::login_records::unless_missing;
+
+/// Subcommands of `orlop node auto-reboot`.
+#[derive(Subcommand, Debug)]
+pub enum AutoRebootCommand {
+    /// Drain and reboot hosts that have /run/reboot-required, one at a time, while the cluster is healthy
+    Enable(Box<EnableArgs>),
+    /// Reboot no more hosts, and undo a drain that has begun
+    Disable(Box<GlobalArgs>),
+}
+
+/// Arguments of `orlop node auto-reboot enable`.
+#[derive(Args, Debug)]
+pub struct EnableArgs {
+    /// When reboots may begin, such as "Sun 03:00-05:00" or "Mon-Fri 23:00-01:00". Without days: every day
+    #[arg(long, value_name = "[DAYS ]HH:MM-HH:MM")]
+    window: String,
+    /// Time zone of the window, such as Europe/Berlin
+    #[arg(long, value_name = "ZONE", default_value = "UTC")]
+    time_zone: String,
+    /// Confirm that a cluster with fewer than three servers is unavailable while one reboots
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+/// Runs `orlop node auto-reboot`.
+pub async fn run(command: &AutoRebootCommand) -> Result<()> {
+    match command {
+        AutoRebootCommand::Enable(arguments) => enable(arguments).await,
+        AutoRebootCommand::Disable(connection) => {
+            let client = CliSession::open(connection, "orlop").await?.client;
+            unless_missing(
+                client.delete::<ConfigMap>(Some(NAMESPACE), SETTINGS, &DeleteOptions::default()).await,
+            )?;
+            report!("automatic reboots are disabled");
+            Ok(())
+        }
+    }
+}
+
+async fn enable(arguments: &EnableArgs) -> Result<()> {
+    let EnableArgs { window, time_zone, yes, connection } = arguments;
+    let since = jiff::Timestamp::now();
+    let mut settings =
+        Settings { window: window.clone(), time_zone: time_zone.clone(), allows_outage: false, since };
+    let Some((start, end)) = settings.next_window(since) else {
+        return message(
+            "invalid window or time zone; write them like --window 'Sun 03:00-05:00' --time-zone Europe/Berlin",
+        );
+    };
+
+    let client = CliSession::open(connection, "orlop").await?.client;
+    let members = Members { list: client.get_path(api_admin::MEMBERS).await?, expected_index: 0 };
+    settings.allows_outage = members.voters() < 3;
+    if settings.allows_outage {
+        let nodes = client.list::<Node>(None, &ListParams::all()).await?.items;
+        for server in members.list.iter().filter(|member| nodes.iter().any(|node| node.name() == member.name))
+        {
+            report!("warning: the cluster has no quorum while {} reboots. At worst:", server.name);
+            let spec = PlanSpec { writes: Vec::new(), drain: String::new(), lose: server.name.clone() };
+            render(&crate::plan::ask(&client, &spec).await?).iter().for_each(|line| report!("  {line}"));
+        }
+        if !yes {
+            confirmation::confirm("Allow this?", "automatic reboots were not changed").await?;
+        }
+    }
+
+    let mut map = ConfigMap {
+        data: Some([(KEY.to_owned(), json!(settings).to_string())].into()),
+        ..ConfigMap::default()
+    };
+    map.metadata.name = Some(SETTINGS.to_owned());
+    map.metadata.namespace = Some(NAMESPACE.to_owned());
+    match client.create(&map).await {
+        Err(error) if error.is_already_exists() => client.replace(&map).await?,
+        created => created?,
+    };
+    report!("automatic reboots are enabled; the next window is from {start} to {end}");
+    Ok(())
+}
+
+#[test]
+fn flags_give_the_window() {
+    use clap::FromArgMatches as _;
+
+    let words = ["enable", "--window", "Sun 03:00-05:00", "--time-zone", "Asia/Tokyo", "--yes"];
+    let matches = EnableArgs::augment_args(clap::Command::new("enable")).get_matches_from(words);
+    let flags = EnableArgs::from_arg_matches(&matches).unwrap();
+    assert_eq!((&*flags.window, &*flags.time_zone, flags.yes), (words[2], words[4], true));
+}

@@ -1,0 +1,67 @@
+//! Hosts that ask for a reboot, are being rebooted, or have not returned.
+
+use api_admin::leader_records::NAMESPACE;
+use api_typed::node::CONTROL_PLANE_LABEL;
+use api_typed::object::Object as _;
+use api_typed::reboot::{OVERDUE, Reboot, SETTINGS, Settings, required_since};
+use explain_types::{Finding, Fix, ObjectId};
+use k8s_openapi::api::core::v1::Node;
+
+use super::overlay_network::add;
+use crate::context::Context;
+
+/// Adds the finding about the reboot of a node. That is no cause of the problems of its pods.
+pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
+    if let Some(finding) = cx.find::<Node>(id).and_then(|node| of_node(cx, &node)) {
+        add(findings, vec![finding]);
+    }
+}
+
+fn of_node(cx: &Context<'_>, node: &Node) -> Option<Finding> {
+    let id = ObjectId::of(node);
+    if let Some(reboot) = Reboot::active(node) {
+        let failed = Finding::broken(
+            "RebootFailed",
+            id.clone(),
+            "has not returned from its reboot, so no other host reboots",
+        );
+        let failed = failed.advice("read the log of its agent, and start or reboot the host");
+        return Some(if reboot.is_late(cx.now()) {
+            failed
+        } else {
+            Finding::notice("Rebooting", id, "is being rebooted for updates")
+        });
+    }
+
+    required_since(node)?;
+    let notice = Finding::notice("RebootRequired", id.clone(), "asks for a reboot");
+    match cx.may_get("", "configmaps", NAMESPACE, SETTINGS).then(|| cx.record::<Settings>(SETTINGS)) {
+        Some(Ok(Some(settings))) if settings.is_overdue(node, cx.now()) => {
+            let finding = Finding::broken(OVERDUE, id, "has waited for its reboot for over a week");
+            Some(finding.advice(
+                "remove other problems and what `orlop plan --drain` shows, or reboot the host yourself",
+            ))
+        }
+        Some(Ok(None)) => {
+            let enable = Fix::guess("let hosts reboot by themselves, one at a time");
+            Some(notice.fix(enable.command("orlop node auto-reboot enable --window 'Sun 03:00-05:00'")))
+        }
+        _ => Some(notice),
+    }
+}
+
+/// Whether a root cause is a node or server whose reboot is on time, or the quorum without that server.
+pub(crate) fn is_planned(cx: &Context<'_>, cause: &ObjectId) -> bool {
+    let is_on_time = |node: &Node| Reboot::active(node).is_some_and(|reboot| !reboot.is_late(cx.now()));
+    let is_host = cause.is::<Node>() || *cause == ObjectId::part("Server", &cause.name);
+    if is_host && cx.may_list("", "nodes", "") {
+        return matches!(cx.get::<Node>("", &cause.name), Ok(Some(node)) if is_on_time(&node));
+    }
+
+    *cause == ObjectId::part("Cluster", "servers")
+        && cx
+            .list_visible::<Node>()
+            .items
+            .iter()
+            .any(|it| it.label(CONTROL_PLANE_LABEL).is_some() && is_on_time(it))
+}
