@@ -26,8 +26,7 @@ pub(super) fn allows(snapshot: &Snapshot, user: &User, attributes: &AuthzAttribu
 
     // A deployment reads before it creates its namespace. A watch could outlast the creation by somebody else.
     let Some(entry) = snapshot.get(&storage_keys::object("", namespaces, "", name)) else {
-        let is_read =
-            matches!(verb, "get" | "list") && subresource.is_empty() && is_namespaced(group, resource);
+        let is_read = matches!(verb, "get" | "list") && subresource.is_empty();
         return is_read || (is_namespace && matches!(verb, "get" | "delete"));
     };
     let stored = entry.value();
