@@ -217,12 +217,16 @@ def systemctl(words):
         parser.add_argument(*names, action='store_true')
     parser.add_argument('-p', '--property', action='append', default=[])
     parser.add_argument('verb', choices='''daemon-reload default disable enable is-active is-enabled is-system-running
-        reset-failed restart show start stop'''.split())
+        reboot reset-failed restart show start stop'''.split())
     parser.add_argument('units', nargs='*', type=full_name)
     flags = parser.parse_intermixed_args(words)
     verb, units = flags.verb, flags.units
     if verb == 'daemon-reload':
         daemon_reload()
+    elif verb == 'reboot':
+        # Only `lab power` can switch a host off and on.
+        with open('/run/reboot-requests', 'a') as requests:
+            requests.write('reboot\n')
     elif verb == 'is-system-running':
         is_stopping = os.path.exists(STOPPING)
         print('stopping' if is_stopping else 'running')
