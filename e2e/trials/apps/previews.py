@@ -6,7 +6,9 @@ expected = ('the logins of docs/guides/deploy-from-ci.md reach only their namesp
 COMPOSE = """
     services:
       web:
-        image: orlop.dev/demo:v1
+        image: previews:1
+        command: [sleep, "3600"]
+        stop_grace_period: 1s
         volumes: [data:/data]
     volumes:
       data:
@@ -27,6 +29,11 @@ def volumes(t, namespace):
 
 
 def check(t):
+    # A preview has no images before its first deployment.
+    t.d.archive(t.work + '/image.tar', 'previews:1', [t.base], {})
+    done = support.orlop(t, 'image', 'load', '-n', 'kube-public', t.work + '/image.tar')
+    t.want(done.code == 0, done)
+
     support.project(t, COMPOSE)
     production = login(t, 'production')
     previews = login(t, 'previews', '--previews')
