@@ -51,6 +51,8 @@ pub const START_PERIOD: &str = "app.orlop.dev/start-period";
 pub const ROUTE_KINDS: [&str; 3] = ["Ingress", "HTTPRoute", "GRPCRoute"];
 /// Annotation of a Secret in an App, which has no data itself: the entry of `spec.secrets` whose data it gets.
 pub const DATA_FROM: &str = "app.orlop.dev/data-from";
+/// Start of the name of the entry of `spec.secrets` with the variables of a revision. No Compose name gives a dot.
+pub const VARIABLES_PREFIX: &str = "orlop.variables";
 /// Annotation that the controller adds to each object: the [`entry_digest`] of what it has applied last.
 pub const APPLIED_DIGEST: &str = "app.orlop.dev/digest";
 /// Annotation that the controller adds to a workload: the number of replicas in the entry that it has applied last.

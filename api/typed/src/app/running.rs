@@ -4,7 +4,10 @@ use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{App, AppSpec, AppStatus, DEPENDS_ON, ObjectId, Revision, STOPPED, Workload, entry_digest, stop};
+use super::{
+    App, AppSpec, AppStatus, DEPENDS_ON, ObjectId, Revision, STOPPED, VARIABLES_PREFIX, Workload,
+    entry_digest, stop,
+};
 use crate::object::Object as _;
 
 /// Service that an automatic rollback has left at a later revision than its target.
@@ -126,7 +129,7 @@ impl AppSpec {
             }
         }
 
-        self.secrets.extend(later.secrets.iter().cloned());
+        self.secrets.extend(later.secrets.iter().filter(|name| !name.starts_with(VARIABLES_PREFIX)).cloned());
         self.secrets.sort();
         self.secrets.dedup();
     }

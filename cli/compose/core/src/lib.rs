@@ -14,6 +14,7 @@ mod change;
 mod container;
 mod context;
 mod extension;
+mod generated;
 mod images;
 mod ingress;
 mod inputs;
@@ -39,10 +40,12 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod translate;
+mod variables;
 mod workload;
 
 pub use change::Change;
 pub use container::{NO_ENTRYPOINT, escaped};
+pub use generated::{Generator, host_variable, wildcard_domain};
 pub use ingress::ingress;
 pub use inputs::{Cluster, HostOption, Image, Inputs, InvalidHost, LocalPath, Options};
 pub use lifecycle::{BY_COMMAND, Operation, OperationError, operate};
@@ -57,3 +60,4 @@ pub use secret::HashedSecret;
 pub use selection::Selected;
 pub use storage::{FILLED_FROM, volume_claims};
 pub use translate::{requirements, translate};
+pub use variables::{Changes, VARIABLES_KEY, VariableError, Variables, check_changes, with_changes};

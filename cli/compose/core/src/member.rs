@@ -42,13 +42,26 @@ pub(crate) fn members<'a>(
         members.insert(name.as_str(), member);
     }
     apply_options(cx, &mut members);
+    let project = cx.project;
+    for route in &project.routes {
+        let Some(member) = members.get_mut(route.service.as_str()) else { continue };
+        member.hosts.push(route.host.clone());
+        member.http_port = member.http_port.or(route.port);
+        if let Some(port) = route.port {
+            member.ports.declared.entry((port, TCP)).or_default();
+        }
+    }
+
     let mut owners = BTreeMap::new();
     for member in members.values_mut() {
         let key = Key::of(member.service).at(EXTENSION);
         let name = &member.service.name;
         member.hosts.sort();
         member.hosts.dedup();
-        for host in &member.hosts {
+        // Services can share a host whose routes have different paths.
+        let has_route =
+            |host: &String| project.routes.iter().any(|it| it.host == *host && it.service == *name);
+        for host in member.hosts.iter().filter(|host| !has_route(host)) {
             if let Some(other) = owners.insert(host.clone(), name) {
                 cx.refuse(&key.at("host"), format!("{other} has the host {host} too; remove one of them"));
             }
@@ -70,12 +83,14 @@ pub(crate) fn members<'a>(
 
 /// Applies `--host`.
 fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>) {
-    let default = default_service(members);
+    let routes = &cx.project.routes;
+    let default = routes.first().map(|route| route.service.clone()).or_else(|| default_service(members));
     let names = members.keys().copied().collect::<Vec<_>>().join(", ");
     let mut replaced = BTreeSet::new();
     for option in &cx.options.hosts {
-        let name = option.service.as_deref().or(default.as_deref());
         let host = &option.host;
+        let routed = routes.iter().find(|route| route.host == *host).map(|route| route.service.as_str());
+        let name = option.service.as_deref().or(routed).or(default.as_deref());
         let Some(member) = name.and_then(|name| members.get_mut(name)) else {
             let problem = name.map_or_else(
                 || "several services could get the requests".to_owned(),
@@ -126,6 +141,11 @@ fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> 
     match found.first() {
         Some(port) if found.len() == 1 => return *port,
         Some(_) if found.contains(&HTTP_PORT) => {}
+        first if cx.project.routes.iter().any(|route| route.service == member.service.name) => {
+            let port = first.copied().unwrap_or(HTTP_PORT);
+            cx.warn(&extension.at("port"), format!("requests go to port {port}; if that is wrong, {remedy}"));
+            return port;
+        }
         Some(_) => cx.refuse(
             &extension.at("port"),
             format!("one of the ports {found:?} must get the requests; {remedy}"),

@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::Value;
 
 use crate::change::Change;
+use crate::variables::Variables;
 
 /// What a deployment is compared with.
 #[derive(Clone, Default)]
@@ -92,6 +93,9 @@ pub fn plan(namespace: &str, name: &str, app: Option<&App>, current: &Current, c
     comparison.add_objects(&mut plan);
     comparison.add_running_jobs(&mut plan);
     data::add_losses(&comparison, &mut plan);
+    if plan.steps.is_empty() && Variables::secret_name(&current.applied) != Variables::secret_name(spec) {
+        plan.steps.push(Step::new(Action::Update, own.clone(), "update the stored variables".to_owned()));
+    }
     if app.is_some_and(|app| app.spec.rollout != spec.rollout) {
         let step = Step::new(Action::Update, own, "update the rollout policy".to_owned());
         plan.steps.push(Step { fields: vec!["rollout".to_owned()], ..step });

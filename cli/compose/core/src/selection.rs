@@ -53,8 +53,12 @@ impl Selected {
         self.0.is_empty()
     }
 
+    pub(crate) fn has_label(&self, label: &str) -> bool {
+        self.is_all() || self.0.contains(label)
+    }
+
     fn has_service(&self, service: &Service) -> bool {
-        self.is_all() || self.0.contains(&service_label(&service.name))
+        self.has_label(&service_label(&service.name))
     }
 
     fn has_entry(&self, entry: &Value) -> bool {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
 use crate::extension::EXTENSION;
-use crate::ingress::ingress;
+use crate::ingress::{ingress, path};
 use crate::names::object_name;
 use crate::ports::{self, Port, TCP};
 use crate::workload::{Kind, Workload, Workloads};
@@ -184,6 +184,16 @@ fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: 
             cx.refuse(&key, "a service without a network cannot have a host; remove network_mode");
         }
         let mut object = ingress(&name, &workload.name, port, &member.hosts, issuer);
+        for (index, host) in member.hosts.iter().enumerate() {
+            let routes =
+                cx.project.routes.iter().filter(|it| it.host == *host && it.service == member.service.name);
+            let paths = Vec::from_iter(
+                routes.map(|route| path(&route.path, &workload.name, route.port.unwrap_or(port))),
+            );
+            if !paths.is_empty() {
+                object["spec"]["rules"][index]["http"]["paths"] = paths.into();
+            }
+        }
         object["metadata"]["labels"] = workload.selector(cx);
         cx.add(&key, ("networking.k8s.io/v1", "Ingress"), &name, object);
     }

@@ -27,6 +27,8 @@ pub(crate) struct Context<'a> {
     pub warnings: BTreeSet<Diagnostic>,
     /// Variables that already have a warning.
     pub unset_variables: BTreeSet<String>,
+    /// Variables that are used outside of the `environment` of services.
+    pub elsewhere: BTreeSet<String>,
     size: usize,
 }
 
@@ -50,8 +52,8 @@ pub(crate) fn parent(file: &Path) -> PathBuf {
 
 impl<'a> Context<'a> {
     pub fn new(options: &'a Options, files: &'a dyn Files) -> Self {
-        let (contents, warnings, unset_variables) = Default::default();
-        Self { options, files, contents, warnings, unset_variables, size: 0 }
+        let (contents, warnings, unset_variables, elsewhere) = Default::default();
+        Self { options, files, contents, warnings, unset_variables, elsewhere, size: 0 }
     }
 
     /// Counts `bytes` against the memory limit.
@@ -69,6 +71,19 @@ impl<'a> Context<'a> {
 
     pub fn warn(&mut self, location: &Location, message: impl Into<String>) {
         self.warnings.insert(Diagnostic::new(location, message));
+    }
+
+    /// Replaces local values by those of the cluster, and warns of each that differs.
+    pub fn apply_overrides(&mut self, local: &mut Variables) {
+        let options = self.options;
+        for (name, value) in local {
+            if let Some(stored) = options.overrides.get(name).filter(|stored| **stored != *value) {
+                value.clone_from(stored);
+                let message =
+                    format!("the local value of {name} is ignored, because the cluster has another one");
+                self.warn(&Location::default(), message);
+            }
+        }
     }
 
     /// Returns the location of a whole file.

@@ -21,7 +21,13 @@ pub(crate) fn add_local(
     for build in root.select("services.*.build") {
         build.set_default("context", directory.to_string_lossy().into_owned());
     }
+    for node in root.select("services.*.environment.*").into_iter().filter(|node| node.is_null()) {
+        node.template = Some("".into());
+    }
     let mut value_of = |name: &str, at: &Node| {
+        if at.template.is_none() && !name.is_empty() {
+            cx.elsewhere.insert(name.to_owned());
+        }
         let value = variables.get(name);
         cx.allocate(value.map_or(0, String::len), &at.location).map(|()| value.cloned())
     };

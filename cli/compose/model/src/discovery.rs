@@ -37,6 +37,8 @@ pub(crate) fn discover(cx: &mut Context<'_>) -> Result<Discovered> {
     };
     let mut files = Vec::from_iter(options.files.iter().map(|file| absolute(file)));
     let mut variables = options.environment.clone();
+    cx.apply_overrides(&mut variables);
+    variables.extend(options.overrides.clone());
     variables.entry("PWD".into()).or_insert_with(|| current.to_string_lossy().into_owned());
 
     // The first `.env` can name the Compose files, whose directory can have a second one.
@@ -53,6 +55,12 @@ pub(crate) fn discover(cx: &mut Context<'_>) -> Result<Discovered> {
     let directory = directory_of(&files);
     if directory != start {
         add_env_files(cx, &directory, &mut variables)?;
+    }
+
+    for (name, value) in &options.fallbacks {
+        if variables.get(name).is_none_or(String::is_empty) {
+            variables.insert(name.clone(), value.clone());
+        }
     }
     Ok(Discovered { files, directory, variables })
 }

@@ -11,7 +11,7 @@ use crate::node::{Location, Map, Node, Value};
 use crate::schema::{PROJECT, SERVICE};
 use crate::syntax::Origin;
 use crate::yaml::{self, Document};
-use crate::{defaults, dotenv};
+use crate::{coolify, defaults, dotenv};
 
 /// The top-level keys whose entries are included.
 const SECTIONS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
@@ -32,6 +32,7 @@ pub(crate) fn combine(cx: &mut Context<'_>, source: &Source<'_>) -> Result<Node>
     let mut merged = Node::default();
     for file in source.files {
         for mut document in yaml::read(cx, file, &source.named_at)? {
+            coolify::convert_keys(&mut document.root);
             interpolate(cx, &mut document.root, source.variables)?;
             convert(&mut Origin { cx, directory: source.directory }, &mut document.root, &PROJECT, "")?;
             if let Some(list) = document.root.remove("include") {
@@ -100,8 +101,14 @@ fn include(
     };
     let mut included = combine(cx, &source)?;
     for section in SECTIONS {
-        let Some(Node { value: Value::Map(entries), location }) = included.remove(section) else { continue };
-        let mut all = document.root.remove(section).unwrap_or(Node { value: Map::new().into(), location });
+        let Some(Node { value: Value::Map(entries), location, .. }) = included.remove(section) else {
+            continue;
+        };
+        let mut all = document.root.remove(section).unwrap_or(Node {
+            value: Map::new().into(),
+            location,
+            template: None,
+        });
         for (name, mut entry) in entries {
             if let Some(own) = all.remove(&name) {
                 reset(&mut entry, &[section, &name], &document.resets);

@@ -21,6 +21,7 @@ pub(crate) fn add_files(
         let text = cx.read(path, named_at)?;
         parse(cx, path, &text, &[variables], &mut found)?;
     }
+    cx.apply_overrides(&mut found);
     found.append(variables);
     *variables = found;
     Ok(())

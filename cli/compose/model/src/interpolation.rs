@@ -11,21 +11,50 @@ pub(crate) fn lookup<'a>(scopes: Scopes<'a>, name: &str) -> Option<&'a str> {
     scopes.iter().find_map(|scope| scope.get(name)).map(String::as_str)
 }
 
-/// Replaces the variables in all strings below `node`, except in keys.
-pub(crate) fn interpolate(cx: &mut Context<'_>, node: &mut Node, variables: &Variables) -> Result<()> {
-    if let Value::String(text) = &mut node.value {
-        *text = substitute(cx, text, &[variables], &node.location)?;
-    }
-    node.children_mut().into_iter().try_for_each(|child| interpolate(cx, child, variables))
+/// Returns the names of all variables in a text, also of those in defaults.
+pub(crate) fn names(text: &str) -> Vec<String> {
+    let parts = text.split("$$").flat_map(|part| part.split('$').skip(1));
+    let found = parts.map(|part| split_name(part.strip_prefix('{').unwrap_or(part)).0);
+    found.filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// Returns `text` with the values of its variables.
+/// Replaces the variables in all strings of a document, except in keys. The values of environments keep their templates.
+pub(crate) fn interpolate(cx: &mut Context<'_>, root: &mut Node, variables: &Variables) -> Result<()> {
+    for node in root.select("services.*.environment.*") {
+        node.template = node.as_str().filter(|text| text.contains('$')).map(Into::into);
+    }
+
+    // Other extensions have an effect only through their aliases, which are copies.
+    root.entries_mut().try_for_each(|(key, node)| {
+        interpolate_below(cx, node, variables, key == "x-orlop" || !key.starts_with("x-"))
+    })
+}
+
+fn interpolate_below(
+    cx: &mut Context<'_>,
+    node: &mut Node,
+    variables: &Variables,
+    has_effect: bool,
+) -> Result<()> {
+    if let Value::String(text) = &mut node.value {
+        let replace = if has_effect && node.template.is_none() { substitute } else { expand };
+        *text = replace(cx, text, &[variables], &node.location)?;
+    }
+    node.children_mut().into_iter().try_for_each(|child| interpolate_below(cx, child, variables, has_effect))
+}
+
+/// Returns `text` with the values of its variables, and records that they are used outside of environments.
 pub(crate) fn substitute(
     cx: &mut Context<'_>,
     text: &str,
     scopes: Scopes<'_>,
     at: &Location,
 ) -> Result<String> {
+    cx.elsewhere.extend(names(text));
+    expand(cx, text, scopes, at)
+}
+
+fn expand(cx: &mut Context<'_>, text: &str, scopes: Scopes<'_>, at: &Location) -> Result<String> {
     let mut substitution = Substitution { cx, scopes, location: at, output: String::new() };
     substitution.text(text, 0)?;
     Ok(substitution.output)

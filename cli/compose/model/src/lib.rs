@@ -8,6 +8,7 @@
 mod consistency;
 mod context;
 mod convert;
+mod coolify;
 mod defaults;
 mod discovery;
 mod documents;
@@ -24,14 +25,17 @@ mod schema;
 mod service;
 mod syntax;
 mod units;
+mod usage;
 mod words;
 mod yaml;
 
+pub use coolify::split_generated;
 pub use error::Diagnostic;
-pub use load::{find_files, load, project_name};
+pub use load::{find_files, generated_variables, load, project_name, read_env_file};
 pub use node::{Location, Map, Node, Value};
 pub use options::{Files, MAX_FILE_SIZE, Options};
-pub use project::{FileObject, Network, Project, Volume};
+pub use project::{FileObject, Network, Project, Route, Volume};
 pub use service::*;
 pub use units::parse_bytes;
+pub use usage::{Entry, Environment, Usage, render};
 pub use words::split_words;

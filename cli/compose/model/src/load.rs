@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 
 use crate::consistency::{check_definitions, check_services, entries, references};
-use crate::context::{Context, Variables};
+use crate::context::{Context, Variables, join};
 use crate::discovery::{Discovered, discover};
 use crate::documents::{Source, combine};
 use crate::error::{Diagnostic, Result, suggest};
@@ -15,7 +15,8 @@ use crate::options::{Files, Options};
 use crate::project::{FileObject, Network, Project, Volume};
 use crate::schema::PROJECT;
 use crate::service::Service;
-use crate::{defaults, dotenv};
+use crate::usage::{self, Entry, Environment, Usage};
+use crate::{coolify, defaults, dotenv};
 
 /// Returns the Compose files of a project, in the order in which they are merged. Without one, the list is empty.
 pub fn find_files(options: &Options, files: &dyn Files) -> Result<Vec<PathBuf>, Diagnostic> {
@@ -28,37 +29,72 @@ pub fn project_name(options: &Options, files: &dyn Files) -> Result<String, Diag
     discover(cx)?.name(cx)
 }
 
+/// Returns the variables of a file with the syntax of `.env`, and warnings about it.
+pub fn read_env_file(
+    path: &Path,
+    options: &Options,
+    files: &dyn Files,
+) -> Result<(BTreeMap<String, String>, Vec<Diagnostic>), Diagnostic> {
+    let mut cx = Context::new(options, files);
+    let text = cx.read(path, &Location::default())?;
+    let mut found = Variables::new();
+    dotenv::parse(&mut cx, path, &text, &[&options.environment], &mut found)?;
+    Ok((found, cx.warnings.into_iter().collect()))
+}
+
+/// Returns the names of the variables in the files of a project that are generated unless they are set.
+pub fn generated_variables(options: &Options, files: &dyn Files) -> BTreeSet<String> {
+    let mut cx = Context::new(options, files);
+    // The project may be invalid without these variables. The files that were read until then have their names.
+    let _ = load_with(&mut cx);
+    coolify::generated_names(&cx)
+}
+
 /// Loads a project like `docker compose config`. Returns the first error.
 pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Diagnostic> {
-    let mut cx = Context::new(options, files);
-    let discovered = discover(&mut cx)?;
+    load_with(&mut Context::new(options, files))
+}
+
+fn load_with(cx: &mut Context<'_>) -> Result<Project> {
+    let options = cx.options;
+    let discovered = discover(cx)?;
     let Some(first_file) = discovered.files.first().map(|file| cx.location(file)) else {
         let directory = discovered.directory.display();
         return Err(Diagnostic::general(format!(
             "no compose.yaml in {directory} or above; name a file with --file"
         )));
     };
-    let name = discovered.name(&mut cx)?;
+    let name = discovered.name(cx)?;
     let Discovered { files, directory, mut variables } = discovered;
     variables.insert("COMPOSE_PROJECT_NAME".into(), name.clone());
 
     let named_at = Location::default();
     let source =
         Source { files: &files, directory: &directory, variables: &variables, included_by: &[], named_at };
-    let mut root = combine(&mut cx, &source)?;
+    let mut root = combine(cx, &source)?;
     if root.entries().next().is_none() {
         return Err(Diagnostic::new(&first_file, "the file is empty; add `services`"));
     }
+    coolify::declare_volumes(cx, &mut root);
     check_definitions(&mut root)?;
     defaults::add(&mut root, &name);
     defaults::remove_empty(&mut root, &PROJECT);
     let disabled_services = select_services(&mut root, options, &variables)?;
     check_services(&root, &disabled_services)?;
     remove_unused(&mut root);
-    for service in root.select("services.*") {
-        add_env_files(&mut cx, service, &variables)?;
-        add_label_files(&mut cx, service)?;
+
+    let mut usage = Usage::default();
+    for (name, service) in root.get_mut("services").into_iter().flat_map(Node::entries_mut) {
+        let mut environment = Environment::default();
+        for (key, node) in entries(service, "environment") {
+            environment.entries.insert(key.to_owned(), usage::entry(cx, key, node, &variables));
+        }
+        usage.from_files.extend(add_env_files(cx, service, &variables, &directory, &mut environment)?);
+        usage.services.insert(name.to_owned(), environment);
+        add_label_files(cx, service)?;
     }
+    usage.elsewhere = std::mem::take(&mut cx.elsewhere);
+    usage.add_values(options, &variables);
 
     let mut services = typed(&root, "services", |it: &mut Service| &mut it.source)?;
     for (name, service) in &mut services {
@@ -69,7 +105,7 @@ pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Diagnostic>
         name,
         directory,
         compose_files: files,
-        files_read: cx.contents.into_keys().filter(|path| path != Path::new("-")).collect(),
+        files_read: cx.contents.keys().filter(|path| *path != Path::new("-")).cloned().collect(),
         environment: variables,
         services,
         disabled_services,
@@ -78,7 +114,9 @@ pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Diagnostic>
         secrets: typed(&root, "secrets", |it: &mut FileObject| &mut it.source)?,
         configs: typed(&root, "configs", |it: &mut FileObject| &mut it.source)?,
         source: root,
-        warnings: cx.warnings.into_iter().collect(),
+        warnings: cx.warnings.iter().cloned().collect(),
+        usage,
+        routes: Vec::new(),
     })
 }
 
@@ -142,16 +180,30 @@ fn remove_unused(root: &mut Node) {
     }
 }
 
-/// Replaces `env_file` by the variables of its files that `environment` does not have.
-fn add_env_files(cx: &mut Context<'_>, service: &mut Node, variables: &Variables) -> Result<()> {
-    let Some(files) = service.remove("env_file") else { return Ok(()) };
+/// Replaces `env_file` by the variables of its files that `environment` does not have. Returns those with a local value.
+fn add_env_files(
+    cx: &mut Context<'_>,
+    service: &mut Node,
+    variables: &Variables,
+    directory: &Path,
+    environment: &mut Environment,
+) -> Result<Variables> {
+    let Some(files) = service.remove("env_file") else { return Ok(Variables::new()) };
+    let options = cx.options;
+    let named =
+        Vec::from_iter(options.named_env_files().iter().map(|it| join(&options.current_directory, it)));
     let own =
         entries(service, "environment").filter_map(|(name, it)| Some((name.to_owned(), it.scalar_text()?)));
     let scopes = [variables, &own.collect()];
     let mut found = Variables::new();
     for file in files.items() {
         let path = Path::new(file.text("path"));
-        let text = if file.get("required").is_none() || file.is_true("required") {
+        let is_of_project = path == directory.join(".env") || named.iter().any(|it| it == path);
+        environment.takes_all |= is_of_project;
+
+        // The variables of the cluster stand in for the project's file, which a checkout does not have.
+        let is_required = file.get("required").is_none() || file.is_true("required");
+        let text = if is_required && (!is_of_project || options.overrides.is_empty()) {
             Some(cx.read(path, &file.location)?)
         } else {
             cx.read_optional(path, &file.location)?
@@ -159,8 +211,17 @@ fn add_env_files(cx: &mut Context<'_>, service: &mut Node, variables: &Variables
         let parse = if file.text("format") == "raw" { dotenv::parse_raw } else { dotenv::parse };
         parse(cx, path, text.as_deref().unwrap_or_default(), &scopes, &mut found)?;
     }
-    add_missing(service, "environment", found, &files);
-    Ok(())
+
+    found.retain(|name, _| !environment.entries.contains_key(name));
+    cx.apply_overrides(&mut found);
+    if environment.takes_all {
+        found.extend(options.overrides.clone());
+    } else {
+        environment.entries.extend(found.keys().map(|name| (name.clone(), Entry::Variable)));
+    }
+    add_missing(service, "environment", found.clone(), &files);
+    found.retain(|name, _| !options.overrides.contains_key(name));
+    Ok(found)
 }
 
 fn add_label_files(cx: &mut Context<'_>, service: &mut Node) -> Result<()> {

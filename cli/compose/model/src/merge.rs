@@ -29,7 +29,7 @@ pub(crate) fn merge(earlier: &mut Node, mut later: Node, expected: &Type) {
                 }
             }
         }
-        (_, value) => *earlier = Node { value, location: later.location },
+        (_, value) => *earlier = Node { value, location: later.location, template: later.template },
     }
 }
 

@@ -53,6 +53,8 @@ pub struct Node {
     /// Location of the key of a mapping's entry, or of the start of a list item. A default that the loader has added
     /// has the location of its parent.
     pub location: Location,
+    /// For a value of `environment`: its text before interpolation. Empty if it is the variable with its name.
+    pub(crate) template: Option<Arc<str>>,
 }
 
 impl PartialEq for Node {
@@ -109,7 +111,7 @@ impl Node {
 
     /// Returns a node with another value at the same location.
     pub(crate) fn with(&self, value: impl Into<Value>) -> Node {
-        Node { value: value.into(), location: self.location.clone() }
+        Node { value: value.into(), location: self.location.clone(), template: self.template.clone() }
     }
 
     /// Returns the string at a key, or an empty one.

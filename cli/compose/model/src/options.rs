@@ -48,6 +48,10 @@ pub struct Options {
     pub services: Vec<String>,
     /// Services whose profiles are active. Unlike `services`, they leave the other services active.
     pub enabled: Vec<String>,
+    /// Variables of the cluster. They act as lines of `.env` that win over all files and the environment.
+    pub overrides: BTreeMap<String, String>,
+    /// Values for variables that are empty or not set.
+    pub fallbacks: BTreeMap<String, String>,
 }
 
 impl Options {

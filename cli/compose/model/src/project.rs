@@ -8,6 +8,7 @@ use serde::Deserialize;
 use crate::error::Diagnostic;
 use crate::node::Node;
 use crate::service::Service;
+use crate::usage::Usage;
 
 /// A Compose project after interpolation, merging and validation.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -38,6 +39,25 @@ pub struct Project {
     pub source: Node,
     /// Warnings to show, such as about variables that are not set.
     pub warnings: Vec<Diagnostic>,
+    /// How it uses variables.
+    pub usage: Usage,
+    /// Routes that its variables declare. The loader adds none, because their hosts depend on the cluster.
+    pub routes: Vec<Route>,
+}
+
+/// Route that a variable such as `SERVICE_URL_WEB_3000` declares.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// Service that gets the requests.
+    pub service: String,
+    /// Key in its `environment`.
+    pub variable: String,
+    /// Port of its containers, if the variable names one.
+    pub port: Option<u16>,
+    /// Hostname.
+    pub host: String,
+    /// Prefix of the paths.
+    pub path: String,
 }
 
 /// An entry of the top-level `networks`.

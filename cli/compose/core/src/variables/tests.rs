@@ -1,0 +1,121 @@
+//! Changes of variables without the project's files, and generated variables.
+
+use std::path::PathBuf;
+
+use super::*;
+use crate::{Generator, Inputs, Options, translate};
+
+const PROJECT: &str = r#"
+services:
+  db: {image: "db:${TAG:-1}", restart: always, environment: ["PASSWORD=${PASSWORD:?}", DEBUG]}
+  web: {image: web, restart: always, env_file: .env, environment: {URL: "db://${PASSWORD}", MODE: fixed}}
+  cache: {image: cache, restart: always, depends_on: {db: {condition: service_started, restart: true}}}
+"#;
+
+fn options(hosts: &[&str]) -> Options {
+    let hosts = hosts.iter().map(|host| host.parse().unwrap()).collect();
+    Options { name: "shop".into(), namespace: "shop".into(), hosts, ..Options::default() }
+}
+
+fn changes(words: &str) -> Changes {
+    let change = |word: &str| match word.split_once('=') {
+        Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
+        None => (word.to_owned(), None),
+    };
+    words.split_whitespace().map(change).collect()
+}
+
+fn loader(set: &str) -> compose_model::Options {
+    let overrides = with_changes(&BTreeMap::new(), &changes(set));
+    compose_model::Options { current_directory: "/shop".into(), overrides, ..Default::default() }
+}
+
+fn files(project: &str, dotenv: Option<&str>) -> BTreeMap<PathBuf, String> {
+    let mut files = BTreeMap::from([(PathBuf::from("/shop/compose.yaml"), project.to_owned())]);
+    files.extend(dotenv.map(|text| (PathBuf::from("/shop/.env"), text.to_owned())));
+    files
+}
+
+fn deploy(dotenv: Option<&str>, set: &str) -> (Variables, AppSpec, BTreeMap<String, Data>) {
+    let project = compose_model::load(&loader(set), &files(PROJECT, dotenv)).unwrap();
+    let mut translation = translate(&project, &options(&[]), &Inputs::default()).unwrap();
+    let variables = Variables::of(&project, &loader(set), &Variables::default(), &Selected::default());
+    variables.attach(&mut translation.spec, "shop", b"");
+    (variables, translation.spec, translation.secrets.into_iter().map(|it| (it.name, it.data)).collect())
+}
+
+fn change(dotenv: Option<&str>, set: &str, words: &str) -> Result<AppSpec, VariableError> {
+    let (variables, spec, secrets) = deploy(dotenv, set);
+    let app = App::new("shop", spec.clone());
+    Ok(variables.revision(&app, &spec, &secrets, b"", &changes(words), "now")?.0)
+}
+
+#[test]
+fn change_gives_the_revision_of_a_deployment() {
+    let dotenv = Some("PASSWORD=a\nLOCAL=1");
+    assert_eq!(
+        change(dotenv, "", "NEW=$x LOCAL=2 MODE=b").unwrap(),
+        deploy(dotenv, "NEW=$x LOCAL=2 MODE=b").1
+    );
+    assert_eq!(change(None, "PASSWORD=a OLD=1", "OLD").unwrap(), deploy(None, "PASSWORD=a").1);
+}
+
+#[test]
+fn dependents_with_restart_are_replaced_too() {
+    let spec = change(None, "PASSWORD=a", "PASSWORD=b").unwrap();
+    assert_eq!(spec.secrets, deploy(None, "PASSWORD=b").1.secrets);
+    let cache = spec.entry(&ObjectId::new("apps", "Deployment", "cache")).unwrap();
+    assert_eq!(cache["spec"]["template"]["metadata"]["annotations"][app::RESTARTED_AT], "now");
+}
+
+#[test]
+fn variable_in_an_image_needs_a_deployment_unless_its_value_stays() {
+    let dotenv = Some("PASSWORD=a\nTAG=2");
+    assert!(matches!(change(dotenv, "", "TAG=3"), Err(VariableError::NeedsDeployment(_))));
+    assert!(change(dotenv, "", "TAG=2").is_ok());
+    assert!(matches!(change(None, "PASSWORD=a", "PASSWORD"), Err(VariableError::Required(_))));
+}
+
+#[test]
+fn other_local_values_are_named() {
+    let running = deploy(Some("PASSWORD=a\nA=1\nB=1\nC=1"), "").0;
+    let next = deploy(Some("PASSWORD=b\nA=1\nB=2"), "PASSWORD=c").0;
+    assert_eq!(Vec::from_iter(next.changed_by_files(&running)), ["B", "C"]);
+}
+
+#[test]
+fn template_gets_passwords_routes_volumes_and_files() {
+    let text = r#"
+services:
+  web:
+    image: web
+    restart: always
+    exclude_from_hc: true
+    environment: [SERVICE_URL_WEB_3000, "KEY=$SERVICE_PASSWORD_64_KEY", "SERVICE_URL_PREFIX=/x"]
+    volumes: ["data:/data", {type: bind, source: ./run, target: /run.sh, content: "echo $A"}]
+  api: {image: api, restart: always, environment: ["SERVICE_URL_WEB_81=/api", SERVICE_FQDN_ADMIN_82]}
+"#;
+    let files = files(text, None);
+    let options = options(&["shop.org"]);
+    let generator =
+        Generator { options: &options, key: b"k", earlier: &BTreeMap::new(), domain: "orlop-1.sslip.io" };
+    let mut loader = loader("");
+    let names = compose_model::generated_variables(&loader, &files);
+    loader.fallbacks = generator.values(&names, &Project::default());
+    let mut project = compose_model::load(&loader, &files).unwrap();
+    let routes = generator.routes(&project, &loader.fallbacks);
+    generator.add_routes(&mut project, routes);
+
+    let value = |service: &str, key: &str| project.services[service].environment[key].clone().unwrap();
+    assert_eq!(value("web", "KEY").len(), 64);
+    assert_eq!(value("web", "SERVICE_URL_PREFIX"), "/x");
+    assert_eq!(value("api", "SERVICE_URL_WEB_81"), "https://shop.org/api");
+    assert_eq!(project.configs["web-file-0"].content.as_deref(), Some("echo $A"));
+
+    let spec = translate(&project, &options, &Inputs::default()).unwrap().spec;
+    let ingress = &spec.entry(&ObjectId::new("networking.k8s.io", "Ingress", "api")).unwrap()["spec"];
+    assert_eq!(ingress["rules"][0]["host"], "admin-shop.orlop-1.sslip.io");
+    assert_eq!(ingress["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"]["number"], 82);
+    assert_eq!(ingress["rules"][1]["http"]["paths"][0]["path"], "/api");
+    assert_eq!(ingress["tls"], json!([{"hosts": ["shop.org"], "secretName": "tls-shop.org"}]));
+}
