@@ -5,5 +5,6 @@ kubectl::commands! {
     AppCommand {
         Deploy(deploy::DeployArgs) => deploy::run,
         Compose(deploy::compose::ComposeArgs) => deploy::compose::run,
+        Env(deploy::env::EnvArgs) => deploy::env::run,
     }
 }

@@ -3,22 +3,20 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api_typed::app::{App, AppSpec, Phase};
+use api_typed::app::{App, AppSpec};
 use api_typed::object::{Object as _, ObjectKey, TypedObject};
 use client::core::object::ObjectRef;
 use client::params::ListParams;
 use client::{Client, ClientError};
+use compose_core::Variables;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kubectl::rollout::stored_revisions;
-pub use kubectl::rollout::unless_forbidden;
+use kubectl::rollout::variables::{KEY_ENTRY, key_name};
+pub use kubectl::rollout::{running_spec, unless_forbidden};
 use registry_core::Image;
 
 use crate::pod_security::{self, PodSecurity};
-
-/// Entry of the Secret with the key of the hashes in the names of Secrets.
-const KEY_ENTRY: &str = "key";
 
 /// An App that may not exist yet.
 #[derive(Clone)]
@@ -47,6 +45,10 @@ pub struct State {
     pub has_hash_key: bool,
     /// Images of the namespace.
     pub images: Vec<Image>,
+    /// Variables of the next revision, once a project is loaded.
+    pub variables: Option<Variables>,
+    /// Variables of the revision that runs, from then on and if it has any.
+    pub running_variables: Option<Variables>,
 }
 
 /// Returns the objects of a namespace or of all, or `None` if the user may not list them.
@@ -65,22 +67,14 @@ pub async fn list_images(client: &Client, namespace: &str) -> Result<Vec<Image>>
     }
 }
 
-/// Returns the content that the objects of an App have or get. After an automatic rollback, that is not its `spec`.
-/// `None` if its ControllerRevision was deleted or changed.
-pub async fn running_spec(client: &Client, app: &App) -> Result<Option<AppSpec>, ClientError> {
-    let status = app.status.as_ref().filter(|it| Some(it.observed_generation) >= app.metadata.generation);
-    let Some(status) = status.filter(|status| status.phase.is_some_and(Phase::has_failed)) else {
-        return Ok(Some(app.spec.clone()));
-    };
-
-    let stored = stored_revisions(client, app).await?;
-    // Error ignored: it is what `None` stands for.
-    Ok(app.target_spec(status, &|name| stored.iter().find(|it| it.name() == name)).ok())
-}
-
 // === impl State ===
 
 impl State {
+    /// Returns whether the next revision has values that are derived from `hash_key`.
+    pub fn has_generated_variables(&self) -> bool {
+        self.variables.as_ref().is_some_and(|it| !it.generated.is_empty())
+    }
+
     /// Returns the content that runs, for a revision that keeps a part of it.
     pub fn known_running(&self) -> Result<&AppSpec> {
         self.running.as_ref().context("the revision that runs is damaged; deploy all services again")
@@ -142,6 +136,8 @@ impl Target {
             has_hash_key: key.is_some(),
             hash_key: key.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec()),
             images: images?,
+            variables: None,
+            running_variables: None,
         })
     }
 
@@ -174,8 +170,13 @@ impl Target {
         };
         match self.client.create(&secret).await {
             Err(error) if error.is_already_exists() => {
-                state.hash_key =
+                let key =
                     self.hash_key().await?.context("the key of the hashes was deleted; deploy again")?;
+                ensure!(
+                    key == state.hash_key || !state.has_generated_variables(),
+                    "another deployment has generated the passwords at the same time; deploy again"
+                );
+                state.hash_key = key;
                 Ok(())
             }
             created => {
@@ -186,7 +187,7 @@ impl Target {
 
     /// Returns the name of the Secret with the key of the hashes. It outlasts the App.
     pub fn key_name(&self) -> String {
-        format!("{}-hash-key", self.name)
+        key_name(&self.name)
     }
 
     async fn hash_key(&self) -> Result<Option<Vec<u8>>> {

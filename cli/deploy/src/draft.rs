@@ -96,6 +96,18 @@ impl<'a> Deployment<'a> {
 // === impl Draft ===
 
 impl Draft {
+    /// Adds the variables of the deployment. An App that has none gets their Secret only together with another change.
+    pub fn with_variables(mut self, app: &str, state: &State) -> Self {
+        let Some(variables) = &state.variables else { return self };
+        let is_unchanged = state.running.as_ref().is_some_and(|running| {
+            running.objects == self.spec.objects && running.secrets == self.spec.secrets
+        });
+        if !is_unchanged || !variables.set.is_empty() || !variables.generated.is_empty() {
+            self.secrets.push(variables.attach(&mut self.spec, app, &state.hash_key));
+        }
+        self
+    }
+
     /// Combines the draft with what runs: see [`Selected::revision`].
     pub fn with_running(
         mut self,

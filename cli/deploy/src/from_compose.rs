@@ -29,10 +29,10 @@ use crate::builds::Build;
 use crate::cluster::{self, State, Target, unless_forbidden};
 use crate::draft::{Deployment, Draft, Images};
 use crate::output::progress;
-use crate::project::{Disk, print_warnings, read_limited};
+use crate::project::{Disk, own_directory, print_warnings, read_limited};
 use crate::source::dockerfile::ServiceArgs;
 use crate::watch::{Root, Watcher};
-use crate::{access, review};
+use crate::{access, review, variables};
 
 /// Maximum size of the data of a Secret.
 const MAX_SECRET_SIZE: usize = 1 << 20;
@@ -94,7 +94,10 @@ pub async fn draft(
     let recreated = flags.up.force_recreate.then(|| Selected::new(project, &flags.up.services, false));
     let draft = |translation: &Translation, state: &State, pending| {
         let draft = Draft { spec: translation.spec.clone(), secrets: translation.secrets.clone(), pending };
-        if service.is_some() { Ok(draft) } else { draft.with_running(state, &selected, recreated.as_ref()) }
+        if service.is_some() {
+            return anyhow::Ok(draft);
+        }
+        Ok(draft.with_running(state, &selected, recreated.as_ref())?.with_variables(&options.name, state))
     };
     let predicted = draft(&translation, &deployment.state, pending)?;
     review::before_changes(deployment, &predicted).await?;
@@ -151,15 +154,29 @@ fn upload_step(namespace: &str, path: &Path) -> Step {
 }
 
 /// Returns the project for a directory with only a Dockerfile.
-pub fn dockerfile_project(
-    deployment: &Deployment<'_>,
+pub async fn dockerfile_project(
+    deployment: &mut Deployment<'_>,
     service: &ServiceArgs,
+    options: compose_model::Options,
+) -> Result<Project> {
+    let watcher = deployment.watcher;
+    let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
+    let name = deployment.target.name.clone();
+    let ports = deployment.record.ports.clone();
+    variables::load(deployment, options, &|options| service.project(&name, &ports, options, &Disk(&track)))
+        .await
+}
+
+/// Returns a Compose project, and sets the directory of the deployment.
+pub async fn compose_project(
+    deployment: &mut Deployment<'_>,
     options: &compose_model::Options,
 ) -> Result<Project> {
-    let track = |path: &Path| deployment.watcher.track(Root::File(path.to_owned()));
-    let project =
-        service.project(&deployment.target.name, &deployment.record.ports, options, &Disk(&track))?;
-    print_warnings(&project.warnings);
+    let watcher = deployment.watcher;
+    let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
+    let load = |options: &compose_model::Options| anyhow::Ok(compose_model::load(options, &Disk(&track))?);
+    let project = variables::load(deployment, options.clone(), &load).await?;
+    deployment.directory = own_directory(&project, options);
     Ok(project)
 }
 

@@ -12,6 +12,7 @@ mod cluster;
 mod command;
 pub mod compose;
 mod draft;
+pub mod env;
 mod flags;
 mod follow;
 mod from_compose;
@@ -29,6 +30,7 @@ mod revision;
 mod source;
 #[cfg(test)]
 mod test_arguments;
+mod variables;
 mod watch;
 
 pub use command::{DeployArgs, run};

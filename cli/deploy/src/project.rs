@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
@@ -15,6 +16,9 @@ use kubectl::report;
 
 /// Field manager of all writes.
 pub const FIELD_MANAGER: &str = "orlop-deploy";
+
+/// Compose file on stdin. It is kept, because a project is loaded more than once.
+static STDIN: OnceLock<Vec<u8>> = OnceLock::new();
 
 /// Flags that select a Compose project.
 #[derive(Args, Clone, Debug, Default)]
@@ -77,7 +81,12 @@ pub fn own_directory(project: &Project, options: &Options) -> String {
 impl Files for Disk<'_> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.0(path);
-        read_limited(path, MAX_FILE_SIZE)
+        if path != Path::new("-") {
+            return read_limited(path, MAX_FILE_SIZE);
+        }
+
+        let rest = if STDIN.get().is_none() { read_limited(path, MAX_FILE_SIZE)? } else { Vec::new() };
+        Ok(STDIN.get_or_init(|| rest).clone())
     }
 
     fn is_file(&self, path: &Path) -> bool {
@@ -108,8 +117,8 @@ impl ProjectArgs {
             project_directory: self.project_directory.as_ref().map(absolute),
             env_files: self.env_files.iter().map(absolute).collect(),
             profiles: self.profiles.clone(),
-            services: Vec::new(),
             enabled: self.enabled.clone(),
+            ..Options::default()
         })
     }
 

@@ -47,6 +47,9 @@ pub struct Record {
     pub allowed: BTreeSet<String>,
     /// Where the project was, and how it was loaded.
     pub origin: Option<Origin>,
+    /// User, computer and directory of the deployment.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub deployer: String,
 }
 
 /// Replaces or removes the copy of the record. A failure is only a warning, because the command has done its work.

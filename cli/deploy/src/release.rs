@@ -15,12 +15,13 @@ use kubectl::signals::Signals;
 use crate::cluster::Target;
 use crate::draft::{Deployment, Review};
 use crate::flags::{RolloutArgs, Wait};
+use crate::origin::Origin;
 use crate::output::{print_result, progress};
 use crate::project::FIELD_MANAGER;
 use crate::record::{self, Record};
 use crate::source::{Content, Selection};
 use crate::watch::Watcher;
-use crate::{backup_hint, follow, from_compose, from_manifests, plan, review, revision};
+use crate::{backup_hint, follow, from_compose, from_manifests, plan, review, revision, variables};
 
 /// A command that deploys.
 struct Command<'a> {
@@ -112,8 +113,8 @@ impl Command<'_> {
         let flags = self.flags;
         self.watcher.begin_deployment();
         let source = self.selection.load(&self.watcher)?;
-        let session =
-            self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await?;
+        let session = self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await;
+        let session = session.inspect_err(|_| source.content.report_mistake())?;
         if !session.namespace_given {
             self.selection.project.check_namespace(&source.namespace)?;
         }
@@ -121,46 +122,43 @@ impl Command<'_> {
         let target = Target { client: session.client.clone(), name: source.name, namespace };
 
         // Read the current state, and apply the flags to its record.
-        let state = target.state().await?;
+        let state = target.state().await.inspect_err(|_| source.content.report_mistake())?;
         let mut record = Record::last(&target, state.app.as_ref()).await?;
-        let origin = source.origin;
-        let last_origin = record.origin.replace(origin.clone());
-        let origin_change =
-            last_origin.and_then(|last| origin.change_since(&last, &target.name, &self.target_flags()));
         let service = self.selection.service;
         for warning in record.update(flags, &service.ports, service.variable_names()) {
             report!("warning: {warning}");
         }
 
         // Translate the source into the spec of an App.
-        let review = Review {
-            cluster: session.cluster(),
-            origin_change: origin_change.clone(),
-            confirmed: &self.confirmed,
-        };
         let mut deployment = Deployment {
             target,
             state,
             record,
             directory: source.directory,
-            review: Some(review),
+            review: None,
             flags,
             watcher: &self.watcher,
         };
         let draft = match source.content {
-            Content::Compose(project) => from_compose::draft(&mut deployment, &project, None).await?,
+            Content::Compose(options) => {
+                let project = from_compose::compose_project(&mut deployment, &options).await?;
+                self.begin_review(&mut deployment, session, Origin::of_project(&project, &options));
+                from_compose::draft(&mut deployment, &project, None).await?
+            }
             Content::Dockerfile(options) => {
-                let project = from_compose::dockerfile_project(&deployment, service, &options)?;
+                let project = from_compose::dockerfile_project(&mut deployment, service, *options).await?;
+                self.begin_review(&mut deployment, session, source.origin);
                 from_compose::draft(&mut deployment, &project, None).await?
             }
             Content::Manifests(documents, context) => {
+                self.begin_review(&mut deployment, session, source.origin);
                 from_manifests::draft(&mut deployment, session, documents, context).await?
             }
         };
 
         if flags.dry_run {
             let (change, mut plan) = review::compare(&deployment, &draft).await?;
-            plan.warnings.extend(origin_change);
+            plan.warnings.extend(deployment.review.as_ref().and_then(|it| it.origin_change.clone()));
 
             // Text helps to understand a refusal. A program must not get a plan that the server refuses.
             if !flags.plan_output.is_json() {
@@ -181,6 +179,23 @@ impl Command<'_> {
         record::store_copy(&deployment.target, Some(&deployment.record)).await;
         backup_hint::print(&deployment.target.client, deployment.state.app.as_ref(), &app, flags).await;
         Ok(Some((deployment.target, app)))
+    }
+
+    /// Records the origin of a deployment, and notes what the user must confirm about it.
+    fn begin_review<'a>(&'a self, deployment: &mut Deployment<'a>, session: &CliSession, origin: Origin) {
+        let flags = self.target_flags();
+        let record = &mut deployment.record;
+        let last_deployer = std::mem::replace(&mut record.deployer, variables::deployer(&origin.directory));
+        let last_origin = record.origin.replace(origin.clone());
+
+        let changes = [
+            last_origin.and_then(|last| origin.change_since(&last, &deployment.target.name, &flags)),
+            variables::foreign_change(deployment, &last_deployer, &flags),
+        ];
+        let origin_change =
+            changes.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
+        deployment.review =
+            Some(Review { cluster: session.cluster(), origin_change, confirmed: &self.confirmed });
     }
 
     /// Returns the flags that select the App and its cluster, as they were given, without credentials.
@@ -206,9 +221,12 @@ impl Command<'_> {
             let name = &target.name;
             let argument = target.argument();
             print_result(&format!("app/{name} is written; `orlop rollout status {argument}` has the result"));
-            return Ok(());
+        } else {
+            follow::until_done(target, app, self.flags).await?;
         }
-        follow::until_done(target, app, self.flags).await
+
+        // After a failure, staged variables stay for the next attempt.
+        variables::store_copy(target).await
     }
 
     fn state_after_stop(&self) -> String {

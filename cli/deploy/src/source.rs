@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::app::ObjectId;
 use compose_core::object_name;
-use compose_model::{MAX_FILE_SIZE, Options, Project};
+use compose_model::{MAX_FILE_SIZE, Options};
 use images::build::Dockerfile;
 use kubectl::manifest::{self, Document, FilenameArgs};
 use kubectl::report;
 
 use self::dockerfile::ServiceArgs;
 use crate::origin::{Kind, Origin};
-use crate::project::{Disk, ProjectArgs, directory_name, own_directory, print_warnings, read_limited};
+use crate::project::{Disk, ProjectArgs, directory_name, read_limited};
 use crate::watch::{Root, Watcher};
 
 /// Files that make a directory a kustomization.
@@ -47,8 +47,8 @@ pub struct Source {
 
 /// Description of an application.
 pub enum Content {
-    /// Compose project.
-    Compose(Box<Project>),
+    /// Compose project. It is loaded with the variables of the cluster, which gives its origin and its directory.
+    Compose(Box<Options>),
     /// Only a Dockerfile, in the current directory of the options.
     Dockerfile(Box<Options>),
     /// Manifests, and the directory with their Dockerfile if there is one.
@@ -110,10 +110,23 @@ fn common_namespace(documents: &[Document]) -> Option<String> {
     (is_own && named.all(|other| other == first)).then(|| first.to_owned())
 }
 
+// === impl Content ===
+
+impl Content {
+    /// Reports a mistake in a Compose project, for when the cluster cannot be reached.
+    pub fn report_mistake(&self) {
+        if let Self::Compose(options) = self
+            && let Err(error) = compose_model::load(options, &Disk(&|_| ()))
+        {
+            report!("warning: without the variables of the cluster, the project is invalid: {error}");
+        }
+    }
+}
+
 // === impl Selection ===
 
 impl Selection<'_> {
-    /// Reads the description of the application, and prints its warnings.
+    /// Reads the description of the application.
     pub fn load(&self, watcher: &Watcher) -> Result<Source> {
         let Some(given) = self.directory else { return self.compose(&self.project.options(None)?, watcher) };
         ensure!(given.is_dir(), "{} is not a directory; name a file with -f", given.display());
@@ -192,14 +205,22 @@ impl Selection<'_> {
             self.service.is_empty(),
             "--port and --env do not apply to a Compose project; write `ports` and `environment` in its file"
         );
-        let project =
-            compose_model::load(options, &Disk(&|path| watcher.track(Root::File(path.to_owned()))))?;
-        print_warnings(&project.warnings);
-        let name = object_name(&project.name);
-        let origin = Origin::of_project(&project, options);
-        let directory = own_directory(&project, options);
-        let content = Content::Compose(Box::new(project));
-        Ok(Source { namespace: name.clone(), name, content, directory, origin })
+        let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
+        let disk = Disk(&track);
+        // Without a file, this fails with the advice to name one.
+        if compose_model::find_files(options, &disk)?.is_empty() {
+            compose_model::load(options, &disk)?;
+        }
+
+        let name = object_name(&compose_model::project_name(options, &disk)?);
+        let content = Content::Compose(Box::new(options.clone()));
+        Ok(Source {
+            namespace: name.clone(),
+            name,
+            content,
+            directory: String::new(),
+            origin: Origin::default(),
+        })
     }
 }
 
@@ -223,7 +244,8 @@ mod tests {
             Selection { project: &project, directory: Some(&directory), service: &parse(service) };
         match selection.load(&Watcher::disabled()) {
             Ok(Source { name, namespace, content, .. }) => match content {
-                Content::Compose(project) => {
+                Content::Compose(options) => {
+                    let project = compose_model::load(&options, &Disk(&|_| ())).unwrap();
                     format!("{namespace}/{name}: {} services", project.services.len())
                 }
                 Content::Dockerfile(_) => format!("{namespace}/{name}: Dockerfile"),
@@ -270,10 +292,9 @@ mod tests {
         std::fs::write(directory.join(".env"), "COMPOSE_FILE=../other.yaml").unwrap();
 
         let project = ProjectArgs { name: Some("shop".to_owned()), ..ProjectArgs::default() };
-        let selection = Selection { project: &project, directory: None, service: &parse("") };
         let options = project.options(Some(&directory)).unwrap();
-        let source = selection.compose(&options, &Watcher::disabled()).unwrap();
-        assert_eq!(Path::new(&source.directory), directory);
+        let loaded = compose_model::load(&options, &Disk(&|_| ())).unwrap();
+        assert_eq!(Path::new(&crate::project::own_directory(&loaded, &options)), directory);
     }
 
     #[test]

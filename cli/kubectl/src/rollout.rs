@@ -9,7 +9,7 @@ use explain_types::render::render;
 use explain_types::review::Question;
 use serde_json::{Value, json};
 
-pub use self::app::current::{current, stored_revisions, unless_forbidden};
+pub use self::app::current::{current, running_spec, stored_revisions, unless_forbidden};
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::print_flags::{self, ObjectPrinter, PrintArgs};
@@ -21,6 +21,7 @@ use crate::help::examples;
 mod app;
 pub mod history;
 pub mod status_viewer;
+pub mod variables;
 
 /// Manage the rollout of a workload
 #[derive(Args, Debug)]

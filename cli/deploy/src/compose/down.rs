@@ -94,6 +94,7 @@ pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &Globa
 
     match &app {
         Some(app) => {
+            crate::variables::store_copy(&target).await.map_err(command_error)?;
             delete(&session, app, Propagation::Foreground).await?;
             wait_for_app(&session, arguments, app).await?;
             report!("app/{name} deleted");

@@ -10,8 +10,8 @@ use kubectl::client_config::GlobalArgs;
 use crate::draft::{Deployment, Images};
 use crate::flags::{Pull, RolloutArgs};
 use crate::output::progress;
-use crate::project::{ProjectArgs, own_directory};
-use crate::watch::{Root, Watcher};
+use crate::project::ProjectArgs;
+use crate::watch::Watcher;
 use crate::{access, from_compose, revision};
 
 /// Resolve the tags of the services' images again. The next `up` deploys these digests
@@ -60,12 +60,11 @@ pub async fn run(
         flags.progress = ProgressMode::Quiet;
     }
 
-    let loaded = ProjectArgs { enabled: arguments.services.clone(), ..project.clone() }.load()?;
+    let files = ProjectArgs { enabled: arguments.services.clone(), ..project.clone() }.options(None)?;
     let watcher = Watcher::disabled().with_named(project.named_files());
-    loaded.files_read.iter().for_each(|path| watcher.track(Root::File(path.clone())));
     let (session, name) = project.open(connection).await?;
     let mut deployment = Deployment::open(&session, name.clone(), &flags, &watcher).await?;
-    deployment.directory = own_directory(&loaded, &project.options(None)?);
+    let loaded = from_compose::compose_project(&mut deployment, &files).await?;
     let mut record = deployment.record.clone();
 
     let namespace = session.namespace.clone();

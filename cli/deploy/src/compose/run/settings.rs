@@ -18,9 +18,9 @@ use super::RunArgs;
 use crate::compose::deployed::{Deployed, service_and_command, template_of};
 use crate::draft::Deployment;
 use crate::flags::RolloutArgs;
-use crate::from_compose;
-use crate::project::{Disk, ProjectArgs, own_directory, print_warnings};
+use crate::project::{Disk, ProjectArgs, own_directory};
 use crate::watch::{Root, Watcher};
+use crate::{from_compose, variables};
 
 /// Time to wait until a new namespace has its ServiceAccount.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,13 +48,19 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
 
     let service = service_and_command(&arguments.words).0;
     let watcher = Watcher::disabled().with_named(project.named_files());
-    let loaded = load(options.clone(), service, &watcher)?;
     let (session, name) = project.open(connection).await?;
     let mut flags = RolloutArgs::defaults()?;
     flags.consent.yes = arguments.yes;
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
+    let loaded =
+        variables::load(&mut deployment, options.clone(), &|it| load(it.clone(), service, &watcher)).await?;
     deployment.directory = own_directory(&loaded, &options);
     check_deployed(arguments, &loaded, deployment.state.app.as_ref())?;
+
+    // The command can write a generated password into a volume, so its key must stay.
+    if deployment.state.has_generated_variables() {
+        deployment.target.prepare(&mut deployment.state).await?;
+    }
 
     // With a key of their own, the Secrets have names of their own, and can be deleted with the pod.
     deployment.state.hash_key = rand::random::<[u8; 32]>().to_vec();
@@ -77,7 +83,6 @@ fn load(options: Options, service: &str, watcher: &Watcher) -> Result<Project> {
         let services = project.services.keys().cloned().chain([service.to_owned()]).collect();
         project = compose_model::load(&Options { services, ..options }, &Disk(&track))?;
     }
-    print_warnings(&project.warnings);
     Ok(project)
 }
 

@@ -38,6 +38,22 @@ pub async fn stored_revisions(client: &Client, app: &App) -> Result<Vec<Controll
     Ok(try_join_all(reads).await?.into_iter().flatten().collect())
 }
 
+/// Returns the content that the objects of an App have or get. After an automatic rollback, that is not its `spec`.
+/// `None` if its ControllerRevision was deleted or changed.
+///
+/// # Errors
+/// If a ControllerRevision cannot be read.
+pub async fn running_spec(client: &Client, app: &App) -> Result<Option<AppSpec>, ClientError> {
+    let status = app.status.as_ref().filter(|it| Some(it.observed_generation) >= app.metadata.generation);
+    let Some(status) = status.filter(|status| status.phase.is_some_and(Phase::has_failed)) else {
+        return Ok(Some(app.spec.clone()));
+    };
+
+    let stored = stored_revisions(client, app).await?;
+    // Error ignored: it is what `None` stands for.
+    Ok(app.target_spec(status, &|name| stored.iter().find(|it| it.name() == name)).ok())
+}
+
 /// Returns the state of the cluster for the plan of the revision `next`. The Secrets that are `known` are not read.
 ///
 /// # Errors
