@@ -21,6 +21,7 @@ mod cordon;
 mod delete;
 mod drain;
 mod edit;
+mod env;
 pub mod fix;
 mod restart;
 pub mod rollback;
@@ -35,6 +36,7 @@ pub const ACTIONS: &[Action] = &[
     delete::ACTION,
     drain::ACTION,
     edit::ACTION,
+    env::ACTION,
     fix::ACTION,
     restart::ACTION,
     rollback::ACTION,

@@ -15,6 +15,7 @@ mod object;
 mod revisions;
 mod table;
 mod terminal;
+mod variables;
 
 /// Whether a stream reads input.
 pub fn has_input(name: &str) -> bool {
@@ -49,6 +50,7 @@ pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
         "table" => stream.follow(|| table::read(&stream)).await,
         "terminal" => terminal::run(&mut stream).await,
         "traffic" => measurements::traffic(&stream).await,
+        "variables" => stream.follow(|| variables::read(&stream)).await,
         "why" => explanation::why(&stream).await,
         _ => message(format!("there is no stream {name:?}; reload the page")),
     }

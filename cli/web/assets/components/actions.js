@@ -36,6 +36,29 @@ const YamlForm = ({ params, set }) => html`
   />
 `;
 
+/** A `value` of null removes the variable. */
+const VariableForm = ({ params: { variable, value, stage }, set }) => html`
+  <label class="row">
+    <span>Name</span>
+    <input autofocus=${!variable} value=${variable} onInput=${(event) => set({ variable: event.target.value })} />
+  </label>
+  ${value !== null && html`
+    <textarea
+      aria-label="Value"
+      placeholder="Value"
+      autofocus=${!!variable}
+      spellcheck=${false}
+      autocapitalize="off"
+      value=${value}
+      onInput=${(event) => set({ value: event.target.value })}
+    />
+  `}
+  <label class="row">
+    <input type="checkbox" checked=${!!stage} onChange=${(event) => set({ stage: event.target.checked })} />
+    Only store it for the next deployment (--stage)
+  </label>
+`;
+
 const DRAIN_FLAGS = {
   deleteEmptyDirData: "Evict pods with emptyDir volumes, and delete that data (--delete-emptydir-data)",
   force: "Evict pods without a controller, which nothing replaces (--force)",
@@ -66,6 +89,7 @@ const ACTIONS = {
   delete: { label: "Delete", isDestructive: true },
   apply: { label: "Apply YAML", confirm: "Apply", Form: YamlForm },
   fix: { label: "Apply fix" },
+  env: { label: "Save", Form: VariableForm, isInTab: true },
 };
 
 const current = store();
@@ -87,7 +111,7 @@ export function ActionButton({ name, params, title, children, ...props }) {
 /** Buttons of the `offered` actions of an object. */
 export const ActionButtons = ({ id, data, offered }) =>
   Object.entries(ACTIONS)
-    .filter(([name]) => offered.includes(name))
+    .filter(([name, { isInTab }]) => offered.includes(name) && !isInTab)
     .map(
       ([name, { initial }]) =>
         html`<${ActionButton} key=${name} name=${name} params=${{ object: id, ...initial?.(data) }} />`,
@@ -126,7 +150,8 @@ function OpenDialog({ name, initial, title }) {
   const [params, setParams] = useState({ name, ...initial });
   const set = (fields) => setParams({ ...params, ...fields });
   const isEdited = (params.yaml ?? "") !== (initial.yaml ?? "");
-  const needsInput = Form === YamlForm && !isEdited;
+  const lacksVariable = Form === VariableForm && (!params.variable || params.value === undefined);
+  const needsInput = (Form === YamlForm && !isEdited) || lacksVariable;
   const close = () => current.set();
   const [state, confirm] = useAction(needsInput ? null : params, Form ? TYPING_PAUSE : 0, () => {
     close();
