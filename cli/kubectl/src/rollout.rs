@@ -21,6 +21,7 @@ use crate::help::examples;
 mod app;
 pub mod history;
 pub mod status_viewer;
+pub mod variables;
 
 /// Manage the rollout of a workload
 #[derive(Args, Debug)]

@@ -22,6 +22,7 @@ mod cordon;
 mod delete;
 mod drain;
 mod edit;
+mod env;
 pub mod fix;
 mod release;
 mod restart;
@@ -38,6 +39,7 @@ pub const ACTIONS: &[Action] = &[
     delete::ACTION,
     drain::ACTION,
     edit::ACTION,
+    env::ACTION,
     fix::ACTION,
     restart::ACTION,
     rollback::ACTION,

@@ -18,6 +18,7 @@ mod releases;
 mod revisions;
 mod table;
 mod terminal;
+mod variables;
 mod volumes;
 
 /// Whether a stream reads input.
@@ -60,6 +61,7 @@ pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
         "terminal" => terminal::run(&mut stream).await,
         "traffic" => measurements::traffic(&stream).await,
         "volumes" => stream.follow(|| volumes::read(&stream)).await,
+        "variables" => stream.follow(|| variables::read(&stream)).await,
         "why" => explanation::why(&stream).await,
         _ => message(format!("there is no stream {name:?}; reload the page")),
     }

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    App, AppSpec, AppStatus, DEPENDS_ON, ObjectId, Revision, STOPPED, Workload, entry_digest, stop,
-    template_owner,
+    App, AppSpec, AppStatus, DEPENDS_ON, ObjectId, Revision, STOPPED, VARIABLES_PREFIX, Workload,
+    entry_digest, stop, template_owner,
 };
 use crate::object::Object as _;
 
@@ -130,7 +130,7 @@ impl AppSpec {
             }
         }
 
-        self.secrets.extend(later.secrets.iter().cloned());
+        self.secrets.extend(later.secrets.iter().filter(|name| !name.starts_with(VARIABLES_PREFIX)).cloned());
         self.secrets.sort();
         self.secrets.dedup();
     }

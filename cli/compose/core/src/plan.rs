@@ -21,6 +21,7 @@ use serde_json::Value;
 
 pub use self::summary::summary;
 use crate::change::Change;
+use crate::variables::Variables;
 
 /// What a deployment is compared with.
 #[derive(Clone, Default)]
@@ -94,6 +95,9 @@ pub fn plan(namespace: &str, name: &str, app: Option<&App>, current: &Current, c
     comparison.add_objects(&mut plan);
     comparison.add_running_jobs(&mut plan);
     data::add_losses(&comparison, &mut plan);
+    if plan.steps.is_empty() && Variables::secret_name(&current.applied) != Variables::secret_name(spec) {
+        plan.steps.push(Step::new(Action::Update, own.clone(), "update the stored variables".to_owned()));
+    }
     if app.is_some_and(|app| app.spec.rollout != spec.rollout) {
         let step = Step::new(Action::Update, own, "update the rollout policy".to_owned());
         plan.steps.push(Step { fields: vec!["rollout".to_owned()], ..step });
