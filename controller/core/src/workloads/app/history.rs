@@ -42,7 +42,8 @@ pub(super) fn is_recorded(cache: &Cache, app: &App, status: &AppStatus) -> bool 
     let secrets = app.spec.secrets.clone();
     let images = app.spec.images.clone();
     let rollout = app.spec.rollout.clone();
-    let rest = json!(AppSpec { objects: Vec::new(), secrets, images, rollout, ..app.spec });
+    let follow = app.spec.follow.clone();
+    let rest = json!(AppSpec { objects: Vec::new(), secrets, images, follow, rollout, ..app.spec });
     let is_other = |(name, _): &(&String, &Value)| *name != "objects";
     data.get("objects").and_then(Value::as_array) == Some(&app.spec.objects)
         && rest.as_object().is_some_and(|rest| rest.iter().filter(is_other).eq(data.iter().filter(is_other)))
