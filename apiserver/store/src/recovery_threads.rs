@@ -38,10 +38,11 @@ mod tests {
 
     use store_core::checkpoint::{self, CheckpointData};
     use store_core::crypt::{EncryptionKey, EncryptionKeys};
-    use store_core::disk::{Disk as _, SimDisk};
+    use store_core::disk::Disk as _;
     use store_core::{Snapshot, executor};
 
     use super::*;
+    use crate::real_disk::RealDisk;
 
     #[test]
     fn items_are_mapped_concurrently_and_returned_in_order() {
@@ -57,7 +58,8 @@ mod tests {
     fn checkpoint_that_several_threads_read_is_complete() {
         let snapshot = Snapshot::for_tests((0..20_u8).map(|number| (vec![number], vec![number; 256 << 10])));
         let data = CheckpointData { snapshot: snapshot.clone(), ..CheckpointData::default() };
-        let disk = SimDisk::new();
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, _lock) = RealDisk::open(dir.path()).unwrap();
         let keys = EncryptionKeys::new(EncryptionKey::new(1, [1; 32]), Vec::new());
         checkpoint::write(&disk, &keys, &mut rand::rng(), data).unwrap();
         let mut file = disk.open(&checkpoint::name(0)).unwrap();

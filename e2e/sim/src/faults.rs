@@ -5,7 +5,6 @@ pub mod profile;
 use std::rc::Rc;
 
 use raft::eraftpb::MessageType;
-use store_core::disk::DiskFaults;
 use store_core::raft_node::ConfChangeRequest;
 
 use crate::agent::SimKubelet;
@@ -14,6 +13,7 @@ use crate::event_loop::{MS, ProcessId, SECOND, Sim};
 use crate::manager::ElectedManager;
 use crate::network::{HostId, NetworkConditions};
 use crate::server::{CrashTrigger, SimServer};
+use crate::sim_disk::DiskFaults;
 use profile::{FaultBias, FaultProfile, FaultSchedule};
 
 /// Kinds of faults.

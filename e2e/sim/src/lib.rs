@@ -21,5 +21,7 @@ pub mod run;
 pub mod runtime;
 pub mod scheduler;
 pub mod server;
+#[path = "../../../apiserver/store/core/tests/sim_disk.rs"]
+pub mod sim_disk;
 pub mod watch_hub;
 pub mod workload;

@@ -14,7 +14,6 @@ use apiserver_core::StateIndexes;
 use apiserver_core::heartbeats::HeartbeatTable;
 use futures::channel::oneshot;
 use raft::eraftpb::MessageType;
-use store_core::disk::SimDisk;
 use store_core::history::{EventHistory, HistoryLimits};
 use store_core::raft_node::{AppliedBatch, ConfChangeError, ConfChangeRequest, RaftEvent, RequestError};
 use store_core::recovery::Bootstrap;
@@ -25,6 +24,7 @@ pub use self::environment::Environment;
 use crate::clock::Clock;
 use crate::event_loop::{MS, ProcessId, SECOND, Sim, Time};
 use crate::network::HostId;
+use crate::sim_disk::SimDisk;
 use crate::watch_hub::Watchers;
 
 /// Limits of the event history.

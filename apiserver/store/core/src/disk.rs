@@ -1,9 +1,5 @@
 //! Disk interface of the store: a flat directory of files. Production and the simulator each implement it.
 
-mod sim_disk;
-
-pub use sim_disk::{DiskFaults, SimDisk};
-
 /// A flat directory of files.
 ///
 /// The content of a file survives a power failure after its `sync`, its name after `sync_dir`.

@@ -4,6 +4,10 @@
 //! No code in this crate reads a clock, uses a global random number generator or opens a file. Time, randomness,
 //! threads and the [`disk::Disk`] are arguments, so production and the simulator run the same code.
 
+// `sim_disk` is also compiled in other crates, so it uses this name.
+#[cfg(test)]
+extern crate self as store_core;
+
 pub mod backup;
 pub mod checkpoint;
 pub mod codec;
@@ -23,6 +27,10 @@ mod packing;
 pub mod raft_node;
 pub mod recovery;
 pub mod replica;
+#[cfg(test)]
+#[allow(dead_code, reason = "the unit tests inject no faults")]
+#[path = "../tests/sim_disk.rs"]
+mod sim_disk;
 pub mod snapshot;
 pub mod state;
 mod stored_value;

@@ -107,7 +107,7 @@ fn decode(data: &Bytes) -> Result<Vec<SegmentEntry>, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::SimDisk;
+    use crate::sim_disk::SimDisk;
 
     #[test]
     fn manifest_is_replaced_and_verified() {

@@ -399,7 +399,7 @@ fn power_failure_while_installing(operation: u64) -> bool {
     }
     let disk = group.machines[&lagging].disk.clone();
     let cut_at = Some(disk.operations() + operation);
-    disk.set_faults(store_core::disk::DiskFaults { cut_at, ..Default::default() });
+    disk.set_faults(crate::sim_disk::DiskFaults { cut_at, ..Default::default() });
     group.blocked_links.clear();
     let replaced = group.machines[&lagging].replaced;
     group.wait_until(5000, |group| group.machines[&lagging].stopped.is_some() || group.is_converged());

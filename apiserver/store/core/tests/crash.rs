@@ -6,13 +6,15 @@ use std::sync::Arc;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha20Rng;
 use store_core::crypt::{EncryptionKey, EncryptionKeys};
-use store_core::disk::{Disk, DiskFaults, SimDisk};
+use store_core::disk::Disk;
 use store_core::executor::Sequential;
 use store_core::membership::Member;
 use store_core::raft_node::{RaftEvent, RaftSettings};
 use store_core::recovery::{self, Bootstrap};
 use store_core::replica::{Replica, ReplicaFailure, ReplicaOpenError, ReplicaOutput, ReplicaSettings};
 use store_core::{Op, Txn, TxnOutcome, Value, force_new_cluster, manifest};
+
+use crate::sim_disk::{DiskFaults, SimDisk};
 
 const WRITES: u64 = 60;
 

@@ -4,3 +4,5 @@
 mod cluster;
 mod crash;
 mod model;
+#[allow(dead_code, reason = "only the simulator uses some methods")]
+mod sim_disk;

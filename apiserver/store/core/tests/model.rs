@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use store_core::crypt::{EncryptionKey, EncryptionKeys};
-use store_core::disk::SimDisk;
 use store_core::history::{EventHistory, HistoryLimits};
 use store_core::membership::Member;
 use store_core::raft_node::RaftSettings;
@@ -13,6 +12,8 @@ use store_core::recovery::Bootstrap;
 use store_core::replica::{Replica, ReplicaOutput, ReplicaSettings};
 use store_core::state::StateMachine;
 use store_core::{Compare, Condition, Op, Snapshot, Txn, TxnOutcome, Value};
+
+use crate::sim_disk::SimDisk;
 
 /// Simple model of the store: key to (value, create revision, revision).
 #[derive(Clone, Default)]

@@ -8,7 +8,7 @@ use apiserver_core::StateIndexes;
 use apiserver_core::heartbeats::HeartbeatTable;
 use raft::eraftpb::MessageType;
 use store_core::crypt::{EncryptionKey, EncryptionKeys};
-use store_core::disk::{DiskError, DiskFaults};
+use store_core::disk::DiskError;
 use store_core::history::EventHistory;
 use store_core::raft_node::RaftSettings;
 use store_core::recovery::RecoveryError;
@@ -16,6 +16,7 @@ use store_core::replica::{Replica, ReplicaFailure, ReplicaOpenError, ReplicaOutp
 use store_core::wal::WalError;
 
 use super::{CrashTrigger, HISTORY, ServerProcess, SimServer, View};
+use crate::sim_disk::DiskFaults;
 use crate::watch_hub::Watchers;
 
 /// Size of a WAL segment. The minimum is twice the space that a leader reserves for a batch of expired keys.

@@ -5,8 +5,8 @@ use rand_chacha::ChaCha20Rng;
 
 use super::*;
 use crate::crypt::EncryptionKey;
-use crate::disk::SimDisk;
 use crate::membership::Member;
+use crate::sim_disk::SimDisk;
 use crate::snapshot::KeyValue;
 use crate::txn::{Op, Txn, Value};
 

@@ -9,8 +9,9 @@ use rand_chacha::ChaCha20Rng;
 use super::*;
 use crate::checkpoint::{self, CheckpointData};
 use crate::crypt::{EncryptionKey, EncryptionKeys};
-use crate::disk::{Disk, SimDisk};
+use crate::disk::Disk;
 use crate::history::{EventHistory, HistoryLimits};
+use crate::sim_disk::SimDisk;
 use crate::state::StateMachine;
 use crate::txn::{Op, Txn, Value};
 

@@ -8,12 +8,13 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha20Rng;
 use store_core::checkpoint::{self, ChunkEncoder};
 use store_core::crypt::{EncryptionKey, EncryptionKeys};
-use store_core::disk::SimDisk;
 use store_core::membership::Member;
 use store_core::raft_node::{ConfChangeError, ConfChangeRequest, RaftEvent, RaftSettings, RequestError};
 use store_core::recovery::Bootstrap;
 use store_core::replica::{BackgroundJob, Replica, ReplicaFailure, ReplicaOutput, ReplicaSettings};
 use store_core::{Txn, TxnOutcome};
+
+use crate::sim_disk::SimDisk;
 
 /// Result of a request.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,12 +1,13 @@
 //! In-memory disk that injects the faults of real disks: lost and torn writes, failed syncs, a full disk.
+//!
+//! The unit tests of this crate and the simulator also include this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, RngCore};
-
-use super::{Disk, DiskError, DiskFile, DiskReader};
+use store_core::disk::{Disk, DiskError, DiskFile, DiskReader};
 
 const SECTOR: usize = 512;
 
