@@ -165,7 +165,7 @@ fn exit(status: &mut ContainerStatus, exit_code: i32, now: Timestamp) {
     let started_at = match status.state {
         ContainerState::Running { started_at } => Some(started_at),
         ContainerState::Created => None,
-        ContainerState::Exited { .. } | ContainerState::Unknown => return,
+        ContainerState::Exited { .. } => return,
     };
     status.state = ContainerState::Exited {
         started_at,

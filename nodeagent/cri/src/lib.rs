@@ -356,8 +356,6 @@ pub enum ContainerState {
         /// Human-readable reason why it could not start.
         message: String,
     },
-    /// The runtime has lost track of it.
-    Unknown,
 }
 
 /// Notification that containers of a pod have changed. It has no state; the receiver relists.

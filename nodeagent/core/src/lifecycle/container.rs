@@ -208,10 +208,7 @@ impl ManagedContainer {
 
     /// Returns whether there may be a running process.
     pub(super) fn may_have_process(&self) -> bool {
-        matches!(
-            self.state(),
-            Some(ContainerState::Running { .. } | ContainerState::Created | ContainerState::Unknown)
-        )
+        matches!(self.state(), Some(ContainerState::Running { .. } | ContainerState::Created))
     }
 
     /// Returns the state of the current instance.
@@ -352,7 +349,7 @@ impl ManagedContainer {
         let started_at = match instance.status.state {
             ContainerState::Exited { .. } => return,
             ContainerState::Running { started_at } => Some(started_at),
-            ContainerState::Created | ContainerState::Unknown => None,
+            ContainerState::Created => None,
         };
         instance.status.state = killed_state(started_at, now, cause);
     }

@@ -111,7 +111,7 @@ impl PodStateMachine {
 
 fn rank(state: &ContainerState) -> u8 {
     match state {
-        ContainerState::Unknown | ContainerState::Created => 0,
+        ContainerState::Created => 0,
         ContainerState::Running { .. } => 1,
         ContainerState::Exited { .. } => 2,
     }

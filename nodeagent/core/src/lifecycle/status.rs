@@ -313,7 +313,7 @@ impl PodStateMachine {
                 let running = ContainerStateRunning { started_at: Some(to_api_time(*started_at)) };
                 (ApiState { running: Some(running), ..ApiState::default() }, previous())
             }
-            ContainerState::Created | ContainerState::Unknown => (self.waiting_reason(managed), previous()),
+            ContainerState::Created => (self.waiting_reason(managed), previous()),
             ContainerState::Exited { exit_code, finished_at, .. } => {
                 let exited_at = managed.shifted_exit.unwrap_or(*finished_at);
                 let will_restart =

@@ -106,7 +106,6 @@ impl PodStateMachine {
                 self.actions.push_back(PodAction::StartContainer { container, id });
                 return;
             }
-            Some(ContainerState::Unknown) => return,
             Some(ContainerState::Exited { .. }) | None => {}
         }
         let mut finished = None;
