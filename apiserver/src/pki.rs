@@ -37,7 +37,7 @@ use key_files::{
     first_keyring, keyring_file, read_keyring, store_key_file, store_key_numbers, store_keys, write_keyring,
 };
 
-/// Lifetime of the certificates of [`CertificateAuthority::issue_node`].
+/// Lifetime of a short-lived client certificate.
 pub const COMPONENT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Lifetime of the administrator's certificate in the kubeconfig. It is reissued at every start, and daily.
 pub const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -13,7 +13,7 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use zeroize::Zeroizing;
 
-use super::{ADMIN_LIFETIME, BACKDATE, COMPONENT_LIFETIME, CertificateAuthority, PkiError, issue_error};
+use super::{ADMIN_LIFETIME, BACKDATE, CertificateAuthority, PkiError, issue_error};
 
 /// Attribute of a subject with the UID of the user, as in Kubernetes.
 const X509_UID: [u64; 8] = [1, 3, 6, 1, 4, 1, 57683, 2];
@@ -123,11 +123,6 @@ impl CertificateAuthority {
             .signed_by(&self.current.load().issuer)
             .map_err(|source| issue_error(subject.user, source))?;
         Ok(certificate.pem())
-    }
-
-    /// Issues the client certificate of a node agent.
-    pub fn issue_node(&self, node: &str) -> Result<IssuedCert, PkiError> {
-        self.issue_client(&format!("system:node:{node}"), Some("system:nodes"), COMPONENT_LIFETIME)
     }
 
     /// Adds what [`api_admin::certificates::cluster_of`] reads.

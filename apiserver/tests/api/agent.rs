@@ -49,7 +49,7 @@ impl Drop for Agent {
 
 /// Returns a channel that is authenticated with the node's certificate.
 pub async fn connect(cluster: &Cluster, node: &str) -> Client {
-    let issued = cluster.ca.issue_node(node).expect("issued");
+    let issued = cluster.node_certificate(node);
     over(cluster.connect(Some(&issued), "h2").await).await
 }
 

@@ -103,7 +103,7 @@ async fn host_joins_again_after_its_node_was_deleted() {
 async fn certificate_without_uid_gets_one_when_it_is_renewed() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
-    let mut host = cluster.client(Some(&cluster.ca.issue_node("n1").expect("issued"))).await;
+    let mut host = cluster.client(Some(&cluster.node_certificate("n1"))).await;
     for _ in 0..2 {
         assert_eq!(register(&mut host).await.0, StatusCode::CREATED);
         assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
@@ -326,7 +326,7 @@ async fn deleting_the_missing_node_of_a_host_revokes_its_key() {
     let mut admin = cluster.admin_client().await;
     let _host = connect_to_relay(&cluster, "n1", 1, HostReport::default()).await;
     wait_for_hosts(&mut admin, 1).await;
-    let mut other = cluster.client(Some(&cluster.ca.issue_node("n2").expect("issued"))).await;
+    let mut other = cluster.client(Some(&cluster.node_certificate("n2"))).await;
     assert_eq!(other.text(Method::DELETE, NODE, "").await.0, StatusCode::FORBIDDEN);
     for (options, expected) in [
         (r#"{"preconditions": {"uid": "earlier"}}"#, StatusCode::NOT_FOUND),

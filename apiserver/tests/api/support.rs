@@ -64,6 +64,11 @@ impl Cluster {
         self.ca.issue_client("kubernetes-admin", Some("system:masters"), COMPONENT_LIFETIME).expect("issued")
     }
 
+    pub fn node_certificate(&self, node: &str) -> IssuedCert {
+        let user = format!("system:node:{node}");
+        self.ca.issue_client(&user, Some("system:nodes"), COMPONENT_LIFETIME).expect("issued")
+    }
+
     /// Opens a TLS connection, optionally with a client certificate.
     pub async fn connect(&self, identity: Option<&IssuedCert>, protocol: &str) -> TlsStream<TcpStream> {
         let roots = self.ca.roots().expect("roots");

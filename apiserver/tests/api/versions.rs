@@ -27,7 +27,7 @@ async fn only_a_cluster_administrator_uploads_binaries() {
     let jane = cluster.ca.issue_client("jane", None, std::time::Duration::from_secs(3600)).expect("issued");
     // A node may download from this path, but not write to it.
     for (identity, download) in
-        [(jane, StatusCode::FORBIDDEN), (cluster.ca.issue_node("n1").expect("issued"), StatusCode::NOT_FOUND)]
+        [(jane, StatusCode::FORBIDDEN), (cluster.node_certificate("n1"), StatusCode::NOT_FOUND)]
     {
         let mut client = cluster.client(Some(&identity)).await;
         assert_eq!(client.text(Method::GET, &chunk, "").await.0, download);
@@ -43,7 +43,7 @@ async fn only_a_cluster_administrator_uploads_binaries() {
 
 /// Connects to the relay with a protocol version. Returns the reason if it is refused.
 async fn refusal_of_relay(cluster: &Cluster, version: u32) -> Option<String> {
-    let node = cluster.ca.issue_node("n1").expect("issued");
+    let node = cluster.node_certificate("n1");
     let stream = cluster.connect(Some(&node), std::str::from_utf8(protocol::ALPN).expect("text")).await;
     let mut frames = Framed::new(stream, LengthDelimitedCodec::new());
     let hello = ToServer::Hello { version: "9".to_owned(), protocol: version, relays: true };

@@ -206,11 +206,6 @@ impl Snapshot {
         self.objects.range::<_, [u8]>((Bound::Included(prefix), upper))
     }
 
-    /// Returns the number of live keys with this prefix.
-    pub fn count_prefix(&self, prefix: &[u8]) -> usize {
-        self.prefix(prefix).count()
-    }
-
     /// Returns the key and entry of this snapshot if they are equal to the given ones, so that both snapshots share
     /// the memory.
     pub(crate) fn shared(&self, key: Bytes, entry: KeyValue) -> (Bytes, KeyValue) {

@@ -126,7 +126,7 @@ proptest! {
         prop_assert_eq!(range, expected);
         let prefixed: Vec<_> = snapshot.prefix(&from).map(|(key, _)| key.to_vec()).collect();
         let expected: Vec<_> = keys.iter().filter(|key| key.starts_with(&from)).cloned().collect();
-        prop_assert_eq!(snapshot.count_prefix(&from), expected.len());
+        prop_assert_eq!(snapshot.prefix(&from).count(), expected.len());
         prop_assert_eq!(prefixed, expected);
     }
 

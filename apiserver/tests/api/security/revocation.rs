@@ -436,7 +436,7 @@ async fn access_ends_when_it_is_revoked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_cannot_set_finalizers() {
     let cluster = Cluster::start().await;
-    let mut host = cluster.client(Some(&cluster.ca.issue_node("n1").expect("issued"))).await;
+    let mut host = cluster.client(Some(&cluster.node_certificate("n1"))).await;
     let held = json!({"metadata": {"name": "n1", "finalizers": ["example.com/stay"]}});
 
     assert_eq!(host.post("/api/v1/nodes", &held).await.0, StatusCode::FORBIDDEN);

@@ -67,7 +67,7 @@ fn cluster() -> Fixture {
     for batch in 0..10 {
         fixture.apply((0..50).flat_map(|number| app(&format!("app-{batch}-{number}"), 10, "1")).collect());
     }
-    assert_eq!(fixture.snapshot.count_prefix(storage_keys::PODS), 5000);
+    assert_eq!(fixture.snapshot.prefix(storage_keys::PODS).count(), 5000);
 
     // The pods of one Deployment wait for a ConfigMap, a Service selects no pod, and two pods fit on no node.
     let [mut broken, mut service] = app("broken", 10, "1");
