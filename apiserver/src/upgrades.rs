@@ -14,8 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use store::{Condition, MemberStatus, Op, Snapshot, Txn, TxnOutcome};
 use upgrade_core::api::{
-    API_VERSION, BINARIES, Cluster, Host, Instruction, Member, Order, PATH, Phase, REPORT, Report, Request,
-    Rollout,
+    BINARIES, Cluster, Host, Instruction, Member, Order, PATH, Phase, REPORT, Report, Request, Rollout,
 };
 
 use crate::admin_handlers::{json_response, parse_body};
@@ -94,12 +93,7 @@ pub(crate) fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster 
             hosts.insert(name, Host { id: uid, member: None, report });
         }
     }
-    Cluster {
-        version: cluster_version(snapshot),
-        api_version: API_VERSION,
-        rollout: read(snapshot, ROLLOUT_KEY),
-        hosts,
-    }
+    Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts }
 }
 
 // === impl ServerState ===

@@ -81,10 +81,10 @@ async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
 
     // A server has room for one unfinished upload. The start of the rollout ends the last one.
     for (binary, content) in others {
-        upload(client, &cluster, &binary, &content).await?;
+        upload(client, &binary, &content).await?;
         client.request_text(Client::new_request(Method::POST, &end_path(&binary))?).await?;
     }
-    upload(client, &cluster, &request.binary, &content).await?;
+    upload(client, &request.binary, &content).await?;
     drop(content);
 
     let rollout: Rollout = admin_client::post(client, PATH, &request).await?;
@@ -103,7 +103,7 @@ fn check(cluster: &Cluster, request: &Request) -> Result<()> {
     let obstacles: String =
         cluster.obstacles(request).iter().map(|obstacle| format!("\n  {obstacle}")).collect();
     if !obstacles.is_empty() {
-        let can_skip = cluster.api_version > 0 && obstacles.contains("\n  node/");
+        let can_skip = obstacles.contains("\n  node/");
         let advice = if can_skip { "\nTo upgrade without a node, add --skip-node NAME" } else { "" };
         return message(format!("cannot upgrade; nothing was changed:{obstacles}{advice}"));
     }
@@ -120,7 +120,7 @@ fn end_path(binary: &Binary) -> String {
 }
 
 /// Sends a binary to the server, unless that has it from an earlier attempt. The other hosts fetch it from there.
-async fn upload(client: &Client, cluster: &Cluster, binary: &Binary, content: &[u8]) -> Result<()> {
+async fn upload(client: &Client, binary: &Binary, content: &[u8]) -> Result<()> {
     match client.request_text(Client::new_request(Method::GET, &end_path(binary))?).await {
         Ok(_) => return Ok(()),
         Err(error) if error.is_not_found() => {}
@@ -129,15 +129,12 @@ async fn upload(client: &Client, cluster: &Cluster, binary: &Binary, content: &[
 
     let Build { release, protocol, architecture } = &binary.build;
     report!("uploading {release} for {architecture} (protocol version {protocol}, sha256:{})", binary.digest);
-    let is_compressed = cluster.api_version > 0;
     for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
         let path = format!("{BINARIES}{}/{}", binary.digest, index * CHUNK_BYTES);
-        let body = if is_compressed { gzip::compress(chunk)? } else { chunk.to_vec() };
+        let body = gzip::compress(chunk)?;
         let mut request =
             Client::new_request_with_body(Method::PUT, &path, "application/octet-stream", body)?;
-        if is_compressed {
-            request.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(gzip::ENCODING));
-        }
+        request.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(gzip::ENCODING));
         client.request_text(request).await?;
     }
     Ok(())

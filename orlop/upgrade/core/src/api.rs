@@ -18,8 +18,6 @@ pub const REPORT_KEYS: &str = "/upgrade/reports/";
 pub const CHUNK_BYTES: usize = 2 << 20;
 /// Maximum size of a binary.
 pub const MAX_BINARY_BYTES: u64 = 2 << 30;
-/// Value of [`Cluster::api_version`] in this release.
-pub const API_VERSION: u32 = 1;
 
 /// Description of an executable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,9 +183,6 @@ pub struct Member {
 pub struct Cluster {
     /// Cluster version: the protocol version that all servers have installed. It never decreases.
     pub version: u32,
-    /// What the answering server can do. With 0, it takes one uncompressed binary, for all hosts or none.
-    #[serde(default, rename = "apiVersion")]
-    pub api_version: u32,
     /// Last rollout.
     pub rollout: Option<Rollout>,
     /// Hosts by their names: `server/NAME` or `node/NAME`.

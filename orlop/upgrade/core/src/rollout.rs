@@ -38,9 +38,6 @@ pub enum Obstacle {
     /// A host that is to be skipped does not exist, or is a server.
     #[error("cannot skip {0}: there is no such node, or it belongs to a server")]
     NotSkippable(String),
-    /// The request needs a newer server.
-    #[error("the release of the servers can neither skip nodes nor take several binaries; upgrade by hand")]
-    Unsupported,
     /// A host is more than one protocol version away.
     #[error("{0} has protocol version {1} and the binary has {2}; upgrade one version at a time")]
     Skew(String, u32, u32),
@@ -115,7 +112,7 @@ impl Cluster {
     /// Returns why a node is left out although it is not skipped: there is no binary for it, or only an older one.
     /// That is no obstacle for the other hosts, because a node can report anything.
     pub fn left_out(&self, name: &str, request: &Request) -> Option<Obstacle> {
-        let node = self.hosts.get(name).filter(|host| host.member.is_none() && self.api_version > 0)?;
+        let node = self.hosts.get(name).filter(|host| host.member.is_none())?;
         node.obstacle(name, request)
             .filter(|it| matches!(it, Obstacle::Architecture(..) | Obstacle::Older(..)))
     }
@@ -136,9 +133,6 @@ impl Cluster {
             if self.hosts.get(name).is_none_or(|host| host.member.is_some()) {
                 found.push(Obstacle::NotSkippable(name.clone()));
             }
-        }
-        if self.api_version == 0 && !(request.others.is_empty() && request.skipped.is_empty()) {
-            found.push(Obstacle::Unsupported);
         }
 
         let builds = Vec::from_iter(request.binaries().into_iter().map(|binary| &binary.build));
@@ -186,7 +180,7 @@ impl Cluster {
     /// Whether a failure has stopped the rollout. That of a node before its turn does not: it has not tried the binary.
     pub fn has_failed(&self) -> bool {
         let turn = self.rollout.as_ref().and_then(|rollout| rollout.turn.as_deref());
-        let stops = |name: &str| self.api_version == 0 || turn == Some(name) || self.is_server(name);
+        let stops = |name: &str| turn == Some(name) || self.is_server(name);
         self.pending().iter().any(|(name, phase)| matches!(phase, Some(Phase::Failed(_))) && stops(name))
     }
 
@@ -254,7 +248,7 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{API_VERSION, Binary, Build, Member, Progress};
+    use crate::api::{Binary, Build, Member, Progress};
 
     fn binary(protocol: u32) -> Binary {
         Binary { size: 1 << 20, build: Build { protocol, ..Build::default() }, ..Binary::default() }
@@ -270,7 +264,7 @@ mod tests {
 
     /// Returns the leader `a`, the followers `b` and `c`, and the nodes `m` and `n`, prepared for version 2.
     fn cluster() -> Cluster {
-        let mut cluster = Cluster { version: 1, api_version: API_VERSION, ..Cluster::default() };
+        let mut cluster = Cluster { version: 1, ..Cluster::default() };
         for name in ["a", "b", "c", "m", "n"] {
             let member = Member { is_leader: name == "a", is_reachable: true, available_bytes: None };
             cluster
@@ -361,8 +355,6 @@ mod tests {
 
         mixed.others[0].build.release = "2.0.0".to_owned();
         assert_eq!(cluster.obstacles(&mixed), [Obstacle::Mismatch]);
-        cluster.api_version = 0;
-        assert_eq!(cluster.obstacles(&mixed)[0], Obstacle::Unsupported);
     }
 
     #[test]
