@@ -7,7 +7,8 @@ use api_typed::preview::{CREATOR, RENEWED, TTL};
 use store_core::{Compare, Condition, Txn};
 
 use super::plugin::prelude::*;
-use crate::{errors, json_scan, storage_keys, system_objects};
+use crate::authorizer::AuthzAttributes;
+use crate::{authz, errors, json_scan, storage_keys, system_objects};
 
 pub const PLUGIN: Plugin =
     Plugin { handles: |admission| admission.call.is(kinds::NAMESPACE), mutate, validate };
@@ -54,6 +55,14 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         return Err(admission.forbidden(new, why));
     }
 
+    // An expiry is a deletion, so it needs the same permission.
+    if annotation(new, TTL).is_some_and(|ttl| Some(ttl) != annotation(admission.attributes.old, TTL)) {
+        let name = meta(new, "name");
+        let deletion = AuthzAttributes::new("delete", "", kinds::NAMESPACE.names.plural);
+        let deletion = AuthzAttributes { name, namespace: name, ..deletion };
+        authz::check(&admission.call.state, admission.call.user, &deletion)?;
+    }
+
     if admission.creates(kinds::NAMESPACE) && preview_prefix(user).is_some() {
         return grant(admission, new);
     }
@@ -75,9 +84,7 @@ fn refusal(user: &str, old: &Value, new: &Value) -> Option<String> {
     let has_expiry = new.is_null() || matches!(ttl, Some(Ok(..=MAX_TTL_SECONDS)));
     let is_own = meta(existing, "name").starts_with(prefix) && annotation(existing, CREATOR) == Some(user);
     if !is_own || !has_expiry || annotation(existing, TTL).is_none() {
-        return Some(format!(
-            "this login only has its own namespaces {prefix}*, with a --ttl of at most 720h"
-        ));
+        return Some(format!("this login only has its own namespaces {prefix}*, with a --ttl up to 720h"));
     }
 
     let is_changed = !new.is_null() && fixed_metadata(new) != fixed_metadata(existing);
@@ -102,8 +109,7 @@ fn grant(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
             == Some(call.user.name.as_str())
     });
     if own.count() >= MAX_PREVIEWS {
-        let why =
-            format!("this login has {MAX_PREVIEWS} previews; delete one with `orlop delete namespace NAME`");
+        let why = format!("this login has {MAX_PREVIEWS} previews; run `orlop delete namespace NAME`");
         return Err(admission.forbidden(new, why));
     }
 
