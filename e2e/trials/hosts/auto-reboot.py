@@ -24,7 +24,7 @@ def check(t):
     with support.lab(t, 'a=public b=public laptop=home') as lab:
         lab.add('a', 'b')
         for host in 'ab':
-            lab.must(host, 'grep -q systemd.py /usr/local/bin/systemctl; touch /run/reboot-required')
+            lab.must(host, 'grep -q systemd.py "$(command -v systemctl)" && touch /run/reboot-required')
         lab.ok('create deployment web --image orlop.dev/demo:v1 --replicas 2')
         lab.ok('rollout status deployment/web --timeout 90s')
 

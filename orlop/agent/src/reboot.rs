@@ -17,8 +17,6 @@ use crate::cert_reload::patch_node;
 
 /// File with which the package manager asks for a reboot.
 const REQUIRED_FILE: &str = "/run/reboot-required";
-/// File with the time of the last request that was executed in this boot.
-const EXECUTED_FILE: &str = "/run/orlop-reboot";
 /// Interval at which [`REQUIRED_FILE`] is looked for.
 const INTERVAL: Duration = Duration::from_secs(60);
 
@@ -27,10 +25,11 @@ pub(crate) async fn follow(role: NodeKind, informers: InformerFactory) {
     let NodeKind::Embedded { name, netns: None, .. } = role else { return };
     let nodes = informers.get::<Node>(ListScope::name(&name));
     let mut changes = nodes.subscribe();
+    let mut executed = None;
     loop {
         // The disk cache can have a request that was withdrawn.
         if let Some(node) = nodes.find(&ObjectKey::cluster(name.as_str())).filter(|_| !nodes.is_restored())
-            && let Err(error) = reconcile(informers.client(), &node).await
+            && let Err(error) = reconcile(informers.client(), &node, &mut executed).await
         {
             warn!("{error:#}");
         }
@@ -42,7 +41,8 @@ pub(crate) async fn follow(role: NodeKind, informers: InformerFactory) {
     }
 }
 
-async fn reconcile(client: &Client, node: &Node) -> Result<()> {
+/// `executed` is the time of the last request for which `systemctl` has run.
+async fn reconcile(client: &Client, node: &Node, executed: &mut Option<jiff::Timestamp>) -> Result<()> {
     let is_required = Path::new(REQUIRED_FILE).exists();
     if is_required != node.annotation(REQUIRED).is_some() {
         let metadata = json!({"annotations": {REQUIRED: is_required.then(jiff::Timestamp::now)}});
@@ -51,12 +51,11 @@ async fn reconcile(client: &Client, node: &Node) -> Result<()> {
 
     let Some(reboot) = Reboot::active(node).filter(|it| it.phase == Phase::Rebooting) else { return Ok(()) };
     let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").context("cannot read the boot ID")?;
-    let request = reboot.since.to_string();
-    if boot_id.trim() != reboot.boot_id || fs::read_to_string(EXECUTED_FILE).is_ok_and(|it| it == request) {
+    if !is_required || boot_id.trim() != reboot.boot_id || *executed == Some(reboot.since) {
         return Ok(());
     }
 
-    fs::write(EXECUTED_FILE, request).with_context(|| format!("cannot write {EXECUTED_FILE}"))?;
+    *executed = Some(reboot.since);
     warn!("rebooting this host, because it has asked for that and automatic reboots are enabled");
     let status = tokio::process::Command::new("systemctl").arg("reboot").status().await;
     ensure!(status.context("cannot run `systemctl reboot`")?.success(), "`systemctl reboot` has failed");
