@@ -118,11 +118,7 @@ pub fn next_step<'a>(
 
     // One attempt in each window, so that a host that always asks does not reboot without end.
     let (start, _) = window?;
-    let is_overdue = |node: &Node| settings.is_some_and(|settings| settings.is_overdue(node, now));
-    let has_overdue = nodes.iter().any(is_overdue);
-    let mut waiting =
-        nodes.iter().filter(|node| required_since(node).is_some() && is_overdue(node) == has_overdue);
-    let next = waiting.find(|node| {
+    let next = nodes.iter().filter(|node| required_since(node).is_some()).find(|node| {
         let was_tried = Reboot::of(node).is_some_and(|last| (start..=now).contains(&last.since));
         !was_tried && may_stop(node) && is_node_ready(node) && boot_id(node).is_some()
     });

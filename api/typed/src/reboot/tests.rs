@@ -82,11 +82,11 @@ fn node_that_was_uncordoned_is_not_rebooted() {
 }
 
 #[test]
-fn server_keeps_the_quorum_and_stops_the_others_when_it_is_overdue() {
+fn server_keeps_the_quorum_and_does_not_delay_the_others() {
     let mut server = node("a", None, "1");
     server.metadata.labels = Some([(CONTROL_PLANE_LABEL.into(), String::new())].into());
     assert_eq!(step(server.clone(), None, NOW), "z Enter(Draining)");
 
     server.metadata.annotations = Some([(REQUIRED.into(), "2026-12-01T00:00:00Z".into())].into());
-    assert_eq!(step(server, None, NOW), "none");
+    assert_eq!(step(server, None, NOW), "z Enter(Draining)");
 }

@@ -1,13 +1,11 @@
 //! `orlop node auto-reboot`: turns automatic reboots of hosts on and off (ADR 082).
 
 use api_admin::leader_records::{KEY, NAMESPACE};
-use api_typed::object::Object as _;
 use api_typed::reboot::{SETTINGS, Settings};
 use clap::{Args, Subcommand};
-use client::params::{DeleteOptions, ListParams};
-use explain_types::plan::{PlanSpec, render};
+use client::params::DeleteOptions;
 use explain_types::servers::Members;
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Result, message};
 use kubectl::{confirmation, report};
@@ -33,7 +31,7 @@ pub struct EnableArgs {
     /// Time zone of the window, such as Europe/Berlin
     #[arg(long, value_name = "ZONE", default_value = "UTC")]
     time_zone: String,
-    /// Confirm that a cluster with fewer than three servers is unavailable while one reboots
+    /// Confirm that reboots stop Jobs, delete emptyDir volumes, and interrupt a cluster with fewer than three servers
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -46,9 +44,8 @@ pub async fn run(command: &AutoRebootCommand) -> Result<()> {
         AutoRebootCommand::Enable(arguments) => enable(arguments).await,
         AutoRebootCommand::Disable(connection) => {
             let client = CliSession::open(connection, "orlop").await?.client;
-            unless_missing(
-                client.delete::<ConfigMap>(Some(NAMESPACE), SETTINGS, &DeleteOptions::default()).await,
-            )?;
+            let options = DeleteOptions::default();
+            unless_missing(client.delete::<ConfigMap>(Some(NAMESPACE), SETTINGS, &options).await)?;
             report!("automatic reboots are disabled");
             Ok(())
         }
@@ -61,31 +58,22 @@ async fn enable(arguments: &EnableArgs) -> Result<()> {
     let mut settings =
         Settings { window: window.clone(), time_zone: time_zone.clone(), allows_outage: false, since };
     let Some((start, end)) = settings.next_window(since) else {
-        return message(
-            "invalid window or time zone; write them like --window 'Sun 03:00-05:00' --time-zone Europe/Berlin",
-        );
+        return message("invalid window or zone; use --window 'Sun 03:00-05:00' --time-zone Europe/Berlin");
     };
 
     let client = CliSession::open(connection, "orlop").await?.client;
     let members = Members { list: client.get_path(api_admin::MEMBERS).await?, expected_index: 0 };
     settings.allows_outage = members.voters() < 3;
+    report!("warning: a reboot stops running Jobs, and deletes data in containers and emptyDir volumes");
     if settings.allows_outage {
-        let nodes = client.list::<Node>(None, &ListParams::all()).await?.items;
-        for server in members.list.iter().filter(|member| nodes.iter().any(|node| node.name() == member.name))
-        {
-            report!("warning: the cluster has no quorum while {} reboots. At worst:", server.name);
-            let spec = PlanSpec { writes: Vec::new(), drain: String::new(), lose: server.name.clone() };
-            render(&crate::plan::ask(&client, &spec).await?).iter().for_each(|line| report!("  {line}"));
-        }
-        if !yes {
-            confirmation::confirm("Allow this?", "automatic reboots were not changed").await?;
-        }
+        report!("warning: with fewer than three servers, the cluster has no quorum while one reboots");
+    }
+    if !yes {
+        confirmation::confirm("Allow this?", "automatic reboots were not changed").await?;
     }
 
-    let mut map = ConfigMap {
-        data: Some([(KEY.to_owned(), json!(settings).to_string())].into()),
-        ..ConfigMap::default()
-    };
+    let mut map = ConfigMap::default();
+    map.data.get_or_insert_default().insert(KEY.to_owned(), json!(settings).to_string());
     map.metadata.name = Some(SETTINGS.to_owned());
     map.metadata.namespace = Some(NAMESPACE.to_owned());
     match client.create(&map).await {
