@@ -11,8 +11,7 @@ use crate::output::progress;
 
 /// Prints the hint if `written` has a volume that needs backups, and `previous` had none.
 pub async fn print(client: &Client, previous: Option<&App>, written: &App, flags: &RolloutArgs) {
-    if flags.ttl.is_some() || !has_volume(&written.spec) || previous.is_some_and(|app| has_volume(&app.spec))
-    {
+    if !has_volume(&written.spec) || previous.is_some_and(|app| has_volume(&app.spec)) {
         return;
     }
 

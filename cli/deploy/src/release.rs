@@ -123,15 +123,12 @@ impl Command<'_> {
 
         // Read the current state, and apply the flags to its record.
         let state = target.state().await.inspect_err(|_| source.content.report_mistake())?;
-        if flags.ttl.is_some() {
-            // A namespace from the project's name is usually production, also before its first deployment.
-            let is_allowed = session.namespace_given && (state.is_preview || !state.has_namespace);
-            anyhow::ensure!(
-                is_allowed,
-                "--ttl needs -n with a new namespace or a preview, not {}",
-                target.namespace
-            );
-        }
+        // A namespace from the project's name is usually production, also before its first deployment.
+        let may_expire = session.namespace_given && (state.is_preview || !state.has_namespace);
+        anyhow::ensure!(
+            may_expire || flags.ttl.is_none(),
+            "--ttl needs -n with a new namespace or a preview"
+        );
         let mut record = Record::last(&target, state.app.as_ref()).await?;
         let service = self.selection.service;
         for warning in record.update(flags, &service.ports, service.variable_names()) {

@@ -121,10 +121,7 @@ pub struct Problem {
 impl Answer {
     /// Whether the summary has a finding about an upgrade.
     pub fn has_upgrade(&self) -> bool {
-        self.summary
-            .iter()
-            .flat_map(|it| &it.findings)
-            .any(|it| it.object == ObjectId::part("Upgrade", &it.object.name))
+        self.summary.iter().flat_map(|it| &it.findings).any(|it| it.object.kind == "Upgrade")
     }
 
     /// Whether all was checked, and nothing is broken, unknown or starting, apart from tolerated problems and those with

@@ -77,15 +77,14 @@ async fn step(client: &Client, settings: Option<&Settings>, drained: &mut Option
         return Ok(false);
     };
     match step {
-        Step::Wait => {}
         Step::Drain => {
             let end = settings.and_then(|it| it.open_window(now)).map_or(now, |(_, end)| end);
             match drain(client, node, end.duration_since(now).min(DRAIN_TIMEOUT).unsigned_abs()).await {
                 Ok(()) => *drained = Some(node.name().to_owned()),
                 Err(error) => {
                     warn!(
-                        "cannot drain node {}, so its reboot waits for the next window: {error:#}",
-                        node.name()
+                        node = node.name(),
+                        "cannot drain, so the reboot waits for the next window: {error:#}"
                     );
                     // The Node has changed during the drain.
                     enter(client, &client.get::<Node>(None, node.name()).await?, Phase::Ended).await?;
@@ -95,7 +94,7 @@ async fn step(client: &Client, settings: Option<&Settings>, drained: &mut Option
         Step::Enter(phase) if phase == Phase::Ended || may_enter(client, phase).await? => {
             enter(client, node, phase).await?
         }
-        Step::Enter(_) => {}
+        Step::Wait | Step::Enter(_) => {}
     }
     Ok(true)
 }

@@ -80,12 +80,8 @@ impl State {
         elapsed: Duration,
         now: Timestamp,
     ) -> usize {
-        let broken = || {
-            answer
-                .problems
-                .iter()
-                .filter(|problem| problem.verdict == Verdict::Broken && !problem.is_tolerated)
-        };
+        let problems = answer.problems.iter().filter(|problem| !problem.is_tolerated);
+        let broken = || problems.clone().filter(|problem| problem.verdict == Verdict::Broken);
         self.alerts.retain_mut(|alert| {
             let problem = broken().find(|problem| alert.is_about(problem));
             match (alert.phase, problem) {

@@ -226,10 +226,8 @@ impl Results {
                 let fixes = chain.iter().rev().flat_map(|link| link.fixes.iter().cloned()).collect();
                 let cause = Finding { fixes, ..root.clone() };
                 let is_tolerated = is_preview(cx, &root.object.namespace) || is_planned(cx, &root.object);
-                (
-                    Problem { verdict: finding.verdict, cause, is_tolerated, ..Problem::default() },
-                    BTreeSet::new(),
-                )
+                let problem = Problem { verdict: finding.verdict, cause, is_tolerated, ..Problem::default() };
+                (problem, BTreeSet::new())
             });
 
             problem.verdict = problem.verdict.max(finding.verdict);

@@ -20,17 +20,12 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
 fn of_node(cx: &Context<'_>, node: &Node) -> Option<Finding> {
     let id = ObjectId::of(node);
     if let Some(reboot) = Reboot::active(node) {
-        let failed = Finding::broken(
-            "RebootFailed",
-            id.clone(),
-            "has not returned from its reboot, so no other host reboots",
-        );
-        let failed = failed.advice("read the log of its agent, and start or reboot the host");
-        return Some(if reboot.is_late(cx.now()) {
-            failed
-        } else {
-            Finding::notice("Rebooting", id, "is being rebooted for updates")
-        });
+        if !reboot.is_late(cx.now()) {
+            return Some(Finding::notice("Rebooting", id, "is being rebooted for updates"));
+        }
+        let failed =
+            Finding::broken("RebootFailed", id, "has not ended its reboot, so no other host reboots");
+        return Some(failed.advice("read the log of its agent, and start or reboot the host"));
     }
 
     required_since(node)?;
@@ -38,9 +33,7 @@ fn of_node(cx: &Context<'_>, node: &Node) -> Option<Finding> {
     match cx.may_get("", "configmaps", NAMESPACE, SETTINGS).then(|| cx.record::<Settings>(SETTINGS)) {
         Some(Ok(Some(settings))) if settings.is_overdue(node, cx.now()) => {
             let finding = Finding::broken(OVERDUE, id, "has waited for its reboot for over a week");
-            Some(finding.advice(
-                "remove other problems and what `orlop plan --drain` shows, or reboot the host yourself",
-            ))
+            Some(finding.advice("remove other problems and what `orlop plan --drain` shows, or reboot it"))
         }
         Some(Ok(None)) => {
             let enable = Fix::guess("let hosts reboot by themselves, one at a time");
@@ -53,15 +46,9 @@ fn of_node(cx: &Context<'_>, node: &Node) -> Option<Finding> {
 /// Whether a root cause is a node or server whose reboot is on time, or the quorum without that server.
 pub(crate) fn is_planned(cx: &Context<'_>, cause: &ObjectId) -> bool {
     let is_on_time = |node: &Node| Reboot::active(node).is_some_and(|reboot| !reboot.is_late(cx.now()));
+    let is_server = |node: &Node| node.label(CONTROL_PLANE_LABEL).is_some();
     let is_host = cause.is::<Node>() || *cause == ObjectId::part("Server", &cause.name);
-    if is_host && cx.may_list("", "nodes", "") {
-        return matches!(cx.get::<Node>("", &cause.name), Ok(Some(node)) if is_on_time(&node));
-    }
-
-    *cause == ObjectId::part("Cluster", "servers")
-        && cx
-            .list_visible::<Node>()
-            .items
-            .iter()
-            .any(|it| it.label(CONTROL_PLANE_LABEL).is_some() && is_on_time(it))
+    let is_quorum = *cause == ObjectId::part("Cluster", "servers");
+    let is_cause = |it: &Node| if is_host { it.name() == cause.name } else { is_server(it) };
+    (is_host || is_quorum) && cx.list_visible::<Node>().items.iter().any(|it| is_cause(it) && is_on_time(it))
 }
