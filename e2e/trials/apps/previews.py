@@ -49,7 +49,15 @@ def check(t):
     t.want(volumes(t, preview), 'the preview has no volume')
 
     t.api('POST', '/api/v1/namespaces', {'metadata': {'name': t.ns + '-pr-other'}})
+    role = t.ns + '-patcher'
+    support.orlop(t, 'create', 'clusterrole', role, '--verb=get,patch', '--resource=namespaces')
+    support.orlop(t, 'create', 'clusterrolebinding', role, '--clusterrole', role, '--user', role)
+    annotate = ('annotate', '--overwrite', '--as', role, 'namespace', preview)
+    done = support.orlop(t, *annotate, 'example.com/note=1')
+    t.want(done.code == 0, done)
+
     refused = {
+        'an expiry without the permission to delete': support.orlop(t, *annotate, 'orlop.dev/ttl-seconds=1'),
         'an expiry for production': support.deploy(t, '-p', 'shop', '-n', t.ns, '--ttl', '1s'),
         'the annotation for production': support.orlop(t, 'annotate', 'namespace', t.ns, 'orlop.dev/ttl-seconds=1'),
         'Secrets of production': previews('get', 'secrets', '-n', t.ns),
