@@ -35,8 +35,6 @@ pub struct Settings {
     pub window: String,
     /// IANA name of the time zone of the window.
     pub time_zone: String,
-    /// Whether the user has confirmed that a cluster with fewer than three servers loses its quorum.
-    pub allows_outage: bool,
     /// When reboots were enabled.
     pub since: Timestamp,
 }
@@ -134,9 +132,8 @@ impl Settings {
         let (from, to) = times.split_once('-')?;
         let (Ok(from), Ok(to)) = (from.parse::<Time>(), to.parse::<Time>()) else { return None };
         let length = SignedDuration::from_secs(to.duration_since(from).as_secs().rem_euclid(86_400));
-        let Ok(schedule) = Schedule::parse(&format!("{} {} * * {days}", from.minute(), from.hour())) else {
-            return None;
-        };
+        let cron = format!("{} {} * * {days}", from.minute(), from.hour());
+        let Ok(schedule) = Schedule::parse(&cron) else { return None };
 
         let start = schedule.next(now.checked_sub(length).ok()?, &time_zone(&self.time_zone)?)?;
         Some((start, start.checked_add(length).ok()?)).filter(|_| from != to)

@@ -43,6 +43,7 @@ pub fn create(
     now: Timestamp,
 ) -> Result<(Login, Txn), ApiError> {
     check_name(&request.name).map_err(|error| errors::bad_request(&error.to_string()))?;
+    let is_valid = |name: &str| is_dns1123_label(name.strip_suffix(PREVIEWS).unwrap_or(name));
     let user = match &request.namespace {
         None if caller.in_group(MASTERS) => format!("{USER_PREFIX}{}", request.name),
         None => {
@@ -50,10 +51,7 @@ pub fn create(
                 "only root of a server gets a personal login; run `orlop login USER@SERVER`",
             ));
         }
-        Some(namespace)
-            if is_dns1123_label(namespace.strip_suffix(PREVIEWS).unwrap_or(namespace))
-                && !namespace.starts_with("kube-") =>
-        {
+        Some(namespace) if is_valid(namespace) && !namespace.starts_with("kube-") => {
             format!("{USER_PREFIX}{namespace}:{}", request.name)
         }
         Some(_) => {

@@ -125,10 +125,8 @@ impl Command<'_> {
         let state = target.state().await.inspect_err(|_| source.content.report_mistake())?;
         // A namespace from the project's name is usually production, also before its first deployment.
         let may_expire = session.namespace_given && (state.is_preview || !state.has_namespace);
-        anyhow::ensure!(
-            may_expire || flags.ttl.is_none(),
-            "--ttl needs -n with a new namespace or a preview"
-        );
+        let is_allowed = may_expire || flags.ttl.is_none();
+        anyhow::ensure!(is_allowed, "--ttl needs -n with a new namespace or a preview");
         let mut record = Record::last(&target, state.app.as_ref()).await?;
         let service = self.selection.service;
         for warning in record.update(flags, &service.ports, service.variable_names()) {

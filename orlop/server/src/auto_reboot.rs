@@ -68,24 +68,19 @@ async fn step(client: &Client, settings: Option<&Settings>, drained: &mut Option
     let last_drained = drained.take();
     let nodes = client.list::<Node>(None, &ListParams::all()).await?.items;
     let members = Members { list: client.get_path(api_admin::MEMBERS).await?, expected_index: 0 };
-    let is_confirmed = members.voters() < 3 && settings.is_some_and(|it| it.allows_outage);
-    let may_stop_server = members.fault_tolerance() > 0 || is_confirmed;
+    // `enable` has asked for the outage of a cluster with fewer than three servers.
+    let may_stop_server = members.fault_tolerance() > 0 || members.voters() < 3;
 
     let now = Timestamp::now();
-    let Some((node, step)) = next_step(&nodes, settings, may_stop_server, last_drained.as_deref(), now)
-    else {
-        return Ok(false);
-    };
+    let next = next_step(&nodes, settings, may_stop_server, last_drained.as_deref(), now);
+    let Some((node, step)) = next else { return Ok(false) };
     match step {
         Step::Drain => {
             let end = settings.and_then(|it| it.open_window(now)).map_or(now, |(_, end)| end);
             match drain(client, node, end.duration_since(now).min(DRAIN_TIMEOUT).unsigned_abs()).await {
                 Ok(()) => *drained = Some(node.name().to_owned()),
                 Err(error) => {
-                    warn!(
-                        node = node.name(),
-                        "cannot drain, so the reboot waits for the next window: {error:#}"
-                    );
+                    warn!("cannot drain node {} in this window: {error:#}", node.name());
                     // The Node has changed during the drain.
                     enter(client, &client.get::<Node>(None, node.name()).await?, Phase::Ended).await?;
                 }

@@ -12,12 +12,7 @@ fn at(time: &str) -> Timestamp {
 }
 
 fn settings(window: &str, zone: &str) -> Settings {
-    Settings {
-        window: window.into(),
-        time_zone: zone.into(),
-        allows_outage: false,
-        since: Timestamp::UNIX_EPOCH,
-    }
+    Settings { window: window.into(), time_zone: zone.into(), since: Timestamp::UNIX_EPOCH }
 }
 
 /// Returns a ready node that asks for a reboot. With a phase, the reboot has begun with the boot ID `1`.

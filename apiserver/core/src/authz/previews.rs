@@ -31,7 +31,6 @@ pub(super) fn allows(snapshot: &Snapshot, user: &User, attributes: &AuthzAttribu
     };
     let stored = entry.value();
     let creator = json_scan::text(&stored, &["metadata", "annotations", CREATOR]);
-    is_namespace
-        && matches!(verb, "get" | "patch" | "delete")
-        && creator.as_deref() == Some(user.name.as_str())
+    let is_own = creator.as_deref() == Some(user.name.as_str());
+    is_namespace && is_own && matches!(verb, "get" | "patch" | "delete")
 }

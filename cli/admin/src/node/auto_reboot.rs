@@ -4,7 +4,6 @@ use api_admin::leader_records::{KEY, NAMESPACE};
 use api_typed::reboot::{SETTINGS, Settings};
 use clap::{Args, Subcommand};
 use client::params::DeleteOptions;
-use explain_types::servers::Members;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Result, message};
@@ -55,19 +54,14 @@ pub async fn run(command: &AutoRebootCommand) -> Result<()> {
 async fn enable(arguments: &EnableArgs) -> Result<()> {
     let EnableArgs { window, time_zone, yes, connection } = arguments;
     let since = jiff::Timestamp::now();
-    let mut settings =
-        Settings { window: window.clone(), time_zone: time_zone.clone(), allows_outage: false, since };
+    let settings = Settings { window: window.clone(), time_zone: time_zone.clone(), since };
     let Some((start, end)) = settings.next_window(since) else {
         return message("invalid window or zone; use --window 'Sun 03:00-05:00' --time-zone Europe/Berlin");
     };
 
     let client = CliSession::open(connection, "orlop").await?.client;
-    let members = Members { list: client.get_path(api_admin::MEMBERS).await?, expected_index: 0 };
-    settings.allows_outage = members.voters() < 3;
     report!("warning: a reboot stops running Jobs, and deletes data in containers and emptyDir volumes");
-    if settings.allows_outage {
-        report!("warning: with fewer than three servers, the cluster has no quorum while one reboots");
-    }
+    report!("warning: with fewer than three servers, the cluster has no quorum while one reboots");
     if !yes {
         confirmation::confirm("Allow this?", "automatic reboots were not changed").await?;
     }

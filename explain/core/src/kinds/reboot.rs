@@ -4,7 +4,7 @@ use api_admin::leader_records::NAMESPACE;
 use api_typed::node::CONTROL_PLANE_LABEL;
 use api_typed::object::Object as _;
 use api_typed::reboot::{OVERDUE, Reboot, SETTINGS, Settings, required_since};
-use explain_types::{Finding, Fix, ObjectId};
+use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Node;
 
 use super::overlay_network::add;
@@ -23,8 +23,7 @@ fn of_node(cx: &Context<'_>, node: &Node) -> Option<Finding> {
         if !reboot.is_late(cx.now()) {
             return Some(Finding::notice("Rebooting", id, "is being rebooted for updates"));
         }
-        let failed =
-            Finding::broken("RebootFailed", id, "has not ended its reboot, so no other host reboots");
+        let failed = Finding::broken("RebootFailed", id, "has not ended its reboot; other hosts wait");
         return Some(failed.advice("read the log of its agent, and start or reboot the host"));
     }
 
@@ -35,10 +34,7 @@ fn of_node(cx: &Context<'_>, node: &Node) -> Option<Finding> {
             let finding = Finding::broken(OVERDUE, id, "has waited for its reboot for over a week");
             Some(finding.advice("remove other problems and what `orlop plan --drain` shows, or reboot it"))
         }
-        Some(Ok(None)) => {
-            let enable = Fix::guess("let hosts reboot by themselves, one at a time");
-            Some(notice.fix(enable.command("orlop node auto-reboot enable --window 'Sun 03:00-05:00'")))
-        }
+        Some(Ok(None)) => Some(notice.advice("reboot it, or see `orlop node auto-reboot enable --help`")),
         _ => Some(notice),
     }
 }
