@@ -35,8 +35,6 @@ pub struct Settings {
     pub window: String,
     /// IANA name of the time zone of the window.
     pub time_zone: String,
-    /// Whether the user has confirmed that a cluster with fewer than three servers loses its quorum.
-    pub allows_outage: bool,
     /// When reboots were enabled.
     pub since: Timestamp,
 }
@@ -118,11 +116,7 @@ pub fn next_step<'a>(
 
     // One attempt in each window, so that a host that always asks does not reboot without end.
     let (start, _) = window?;
-    let is_overdue = |node: &Node| settings.is_some_and(|settings| settings.is_overdue(node, now));
-    let has_overdue = nodes.iter().any(is_overdue);
-    let mut waiting =
-        nodes.iter().filter(|node| required_since(node).is_some() && is_overdue(node) == has_overdue);
-    let next = waiting.find(|node| {
+    let next = nodes.iter().filter(|node| required_since(node).is_some()).find(|node| {
         let was_tried = Reboot::of(node).is_some_and(|last| (start..=now).contains(&last.since));
         !was_tried && may_stop(node) && is_node_ready(node) && boot_id(node).is_some()
     });
@@ -138,9 +132,8 @@ impl Settings {
         let (from, to) = times.split_once('-')?;
         let (Ok(from), Ok(to)) = (from.parse::<Time>(), to.parse::<Time>()) else { return None };
         let length = SignedDuration::from_secs(to.duration_since(from).as_secs().rem_euclid(86_400));
-        let Ok(schedule) = Schedule::parse(&format!("{} {} * * {days}", from.minute(), from.hour())) else {
-            return None;
-        };
+        let cron = format!("{} {} * * {days}", from.minute(), from.hour());
+        let Ok(schedule) = Schedule::parse(&cron) else { return None };
 
         let start = schedule.next(now.checked_sub(length).ok()?, &time_zone(&self.time_zone)?)?;
         Some((start, start.checked_add(length).ok()?)).filter(|_| from != to)
