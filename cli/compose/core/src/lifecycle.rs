@@ -124,7 +124,7 @@ pub fn operate(
 }
 
 /// Returns the service of an entry that is a CronJob.
-fn scheduled_service(entry: &Value) -> Option<&str> {
+pub(crate) fn scheduled_service(entry: &Value) -> Option<&str> {
     let metadata = &entry["metadata"];
     let service = metadata["labels"][app::SERVICE_LABEL].as_str().or(metadata["name"].as_str());
     service.filter(|_| ObjectId::of(entry).is_cron_job())

@@ -1,22 +1,23 @@
 //! Data that an application has, and will not have after a deployment.
 
-use api_typed::app::{Location, Workload, WorkloadKind, is_stopped, overlap, template_owner, written_mounts};
+use api_typed::app::{AppSpec, Location, ObjectId, Workload, WorkloadKind, is_stopped, overlap};
+use api_typed::app::{template_owner, written_mounts};
 use api_typed::container_options::anonymous_data_mounts;
 use command_plan::{Impact, Object, Plan};
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::Comparison;
+use crate::lifecycle::scheduled_service;
 use crate::rollout::RENEWS_VOLUMES;
 
 /// Adds an entry for each volume that is left behind or starts empty in the place of another one.
 pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
-    let written: Vec<(Location, &str)> = comparison
-        .next
-        .objects
-        .iter()
-        .flat_map(|it| written_mounts(template_owner(it)).into_values())
-        .collect();
+    let next = comparison.new.iter().map(|it| (it.service, it.entry)).chain(scheduled(comparison.next));
+    let next: Vec<_> =
+        next.map(|(service, entry)| (service, written_mounts(template_owner(entry)))).collect();
+    let written: Vec<_> = next.iter().flat_map(|(_, mounts)| mounts.values()).collect();
     let is_written = |location: &Location, part: &str| {
         written.iter().any(|(other, its)| {
             other.overlaps(location) && (part == *its || part.is_empty() || its.is_empty())
@@ -28,18 +29,19 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
 
     // A claim that is missing for a pending workload has not been created yet.
     let pending = comparison.pending.iter().filter(|it| !it.locations.iter().any(is_missing));
-    for old in comparison.old.iter().chain(pending) {
-        let service = old.service;
-        let mounts = successor(old).map(|new| written_mounts(new.entry)).unwrap_or_default();
+    let earlier = comparison.old.iter().chain(pending).map(|it| (it.service, it.entry));
+    for (service, entry) in earlier.chain(scheduled(comparison.running)) {
+        let id = ObjectId::of(entry);
+        let mounts = next.iter().find(|(other, _)| *other == service).map(|(_, mounts)| mounts);
 
-        for (path, (location, part)) in written_mounts(old.entry) {
+        for (path, (location, part)) in written_mounts(template_owner(entry)) {
             let object = match &location {
                 Location::Claim(name) => Object::new("PersistentVolumeClaim", comparison.namespace, name),
-                Location::Host(_) | Location::Nfs(_) => comparison.object(&old.id),
+                Location::Host(_) | Location::Nfs(_) => comparison.object(&id),
             };
             // The claims of a StatefulSet are created with its pods.
-            let is_deleted = old.kind != WorkloadKind::StatefulSet && is_missing(&location);
-            let reason = match mounts.get(path) {
+            let is_deleted = id.workload_kind() != Some(WorkloadKind::StatefulSet) && is_missing(&location);
+            let reason = match mounts.and_then(|mounts| mounts.get(path)) {
                 Some((next, its)) if *next == location && *its != part => {
                     format!("{service} gets another directory of {location} at {path}")
                 }
@@ -58,10 +60,8 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
 
     for old in &comparison.old {
         for path in lost_directories(old, successor(old)) {
-            add(
-                comparison.object(&old.id),
-                format!("the files in its anonymous volume {path} are deleted with its pods"),
-            );
+            let reason = format!("the files in its anonymous volume {path} are deleted with its pods");
+            add(comparison.object(&old.id), reason);
         }
     }
 
@@ -72,6 +72,11 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
         );
         add(comparison.object(&old.id), reason);
     }
+}
+
+/// Returns the CronJobs of a revision, each after its service.
+fn scheduled(spec: &AppSpec) -> impl Iterator<Item = (&str, &Value)> {
+    spec.objects.iter().filter_map(|entry| Some((scheduled_service(entry)?, entry)))
 }
 
 /// Returns the anonymous volumes without a claim that are lost because a workload is replaced, stopped or deleted.

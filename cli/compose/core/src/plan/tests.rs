@@ -69,6 +69,15 @@ fn renamed_volume_starts_empty_and_is_data_loss() {
 }
 
 #[test]
+fn renamed_volume_of_a_cron_job_is_data_loss() {
+    let cron_job =
+        |claim| entry("batch/v1", "CronJob", "db", json!({"jobTemplate": database("db:1", "one", claim)}));
+    let found = lines(&[claim("a"), cron_job("a")], &[claim("b"), cron_job("b")], None);
+    let expected = "data loss: PersistentVolumeClaim/a: db gets the volume b at /data";
+    assert!(found.iter().any(|line| line.starts_with(expected)), "{found:?}");
+}
+
+#[test]
 fn deleted_claim_is_data_loss() {
     let objects = [claim("b"), database("db:1", "one", "b")];
     let expected = [
