@@ -127,6 +127,9 @@ fn has_all_permissions(call: &RequestContext<'_>) -> bool {
 fn check_change(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> PlanResult<Vec<String>> {
     let mut before: BTreeMap<ObjectId, &Value> =
         previous.objects.iter().map(|object| (ObjectId::of(object), object)).collect();
+    // The registry replaces the images that these fields name, so changing them is a write to each workload.
+    let is_following = app.spec.follow.values().any(|tag| tag.deploy)
+        && (app.spec.follow != previous.follow || app.spec.images != previous.images);
     let mut changed = Vec::new();
     for (index, object) in app.spec.objects.iter().enumerate() {
         let entry = Entry::listed(call, app, index, object)?;
@@ -134,6 +137,9 @@ fn check_change(call: &RequestContext<'_>, app: &App, previous: &AppSpec) -> Pla
         let is_same = earlier == Some(object);
         // A Job can run again in any revision, and the controller creates a missing object.
         if is_same && !entry.id.is_job() && entry.is_stored(call) {
+            if is_following && entry.id.has_pods() {
+                entry.authorize(call, app, "patch")?;
+            }
             continue;
         }
         entry.authorize_writes(call, app, earlier.is_none())?;
