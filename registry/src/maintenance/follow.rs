@@ -156,7 +156,7 @@ impl Check<'_> {
             state.add_tried(&latest);
         }
 
-        let cause = format!("{}{reference}", follow::CAUSE);
+        let cause = format!("newer image for the tag {reference}");
         let change = spec.map_or(json!({}), |AppSpec { objects, images, .. }| {
             let spec = json!({"objects": objects, "images": images, "rollbackTo": null, "stopJobs": null});
             json!({"metadata": {"annotations": {CHANGE_CAUSE: cause}}, "spec": spec})

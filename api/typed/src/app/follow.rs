@@ -7,15 +7,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{App, AppSpec, Phase, lifecycle};
+use super::{App, AppSpec, CHANGED_BY, Phase, lifecycle};
 use crate::object::Object as _;
 
 /// Label that admission gives to an App while it follows a tag.
 pub const LABEL: &str = "app.orlop.dev/follows-tags";
 /// Annotation of an App with the [`TagState`] of each followed tag, as JSON.
 pub const STATES: &str = "app.orlop.dev/tags";
-/// Start of the change cause of a revision for a newer image.
-pub const CAUSE: &str = "newer image for the tag ";
+/// User who writes the revisions for newer images.
+const AUTHOR: &str = "system:orlop:registry";
 /// Default of [`FollowedTag::interval_seconds`].
 pub const DEFAULT_INTERVAL: u32 = 3600;
 /// Minimum of [`FollowedTag::interval_seconds`].
@@ -78,9 +78,9 @@ impl TagState {
 impl App {
     /// Returns the results of the checks of the tags that it follows.
     pub fn tag_states(&self) -> TagStates {
+        let text = self.annotation(STATES).unwrap_or("{}");
         // Error ignored: the next check replaces an invalid annotation.
-        let mut states: TagStates =
-            serde_json::from_str(self.annotation(STATES).unwrap_or("{}")).unwrap_or_default();
+        let mut states: TagStates = serde_json::from_str(text).unwrap_or_default();
         states.retain(|reference, _| self.spec.follow.contains_key(reference));
         states
     }
@@ -100,19 +100,16 @@ impl App {
 
     /// Returns whether `spec` has a newer image that no user has asked for, and that was rolled back completely.
     pub fn has_rejected_image(&self) -> bool {
-        let status = self.status.as_ref().filter(|status| status.kept.is_empty());
-        let cause = status.and_then(|status| status.revisions.last()?.change_cause.as_deref());
-        self.current_phase() == Some(Phase::RolledBack) && cause.is_some_and(|cause| cause.starts_with(CAUSE))
+        let is_complete = self.status.as_ref().is_some_and(|status| status.kept.is_empty());
+        let is_automatic = self.annotation(CHANGED_BY) == Some(AUTHOR);
+        self.current_phase() == Some(Phase::RolledBack) && is_complete && is_automatic
     }
 
     /// Returns whether a newer image may become a revision now. That would replace the failed revision of a user, and
     /// nothing could be observed while a service is stopped.
     pub fn accepts_newer_image(&self) -> bool {
-        let is_ready = self
-            .status
-            .iter()
-            .flat_map(|status| &status.conditions)
-            .any(|it| it.type_ == super::READY && it.status == "True");
+        let mut conditions = self.status.iter().flat_map(|status| &status.conditions);
+        let is_ready = conditions.any(|it| it.type_ == super::READY && it.status == "True");
         (self.current_phase() == Some(Phase::Succeeded) && is_ready || self.has_rejected_image())
             && self.spec.stopped_server().is_none()
     }
@@ -170,7 +167,7 @@ mod tests {
 
     use super::*;
 
-    fn app(phase: &str, cause: &str) -> App {
+    fn app(phase: &str, author: &str) -> App {
         let pod = json!({"containers": [{"image": "a:1@old", "args": ["a:1@old"]}, {"image": "b:1@old"}]});
         let entry = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
             "spec": {"template": {"spec": pod}}});
@@ -179,11 +176,11 @@ mod tests {
             images: [("a:1".into(), "a:1@old".into())].into(),
             ..AppSpec::default()
         };
-        let revision = json!({"number": 1, "digest": spec.digest(), "phase": phase, "changeCause": cause});
+        let revision = json!({"number": 1, "digest": spec.digest(), "phase": phase});
         let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let status = json!({"targetRevision": 1, "revisions": [revision], "conditions": [ready]});
-        serde_json::from_value(json!({"metadata": {"name": "shop"}, "spec": spec, "status": status})).unwrap()
+        serde_json::from_value(json!({"metadata": {"name": "shop", "annotations": {CHANGED_BY: author}}, "spec": spec, "status": status})).unwrap()
     }
 
     #[test]
@@ -197,10 +194,10 @@ mod tests {
     #[test]
     fn newer_image_replaces_neither_a_rollout_nor_the_failure_of_a_user() {
         for phase in ["Progressing", "Observing", "RollingBack", "Failed"] {
-            assert!(!app(phase, CAUSE).accepts_newer_image(), "{phase}");
+            assert!(!app(phase, AUTHOR).accepts_newer_image(), "{phase}");
         }
-        assert!(!app("RolledBack", "orlop deploy").accepts_newer_image());
-        assert!(app("RolledBack", CAUSE).accepts_newer_image());
+        assert!(!app("RolledBack", "alice").accepts_newer_image());
+        assert!(app("RolledBack", AUTHOR).accepts_newer_image());
 
         let mut changed = app("Succeeded", "");
         changed.metadata.generation = Some(2);
