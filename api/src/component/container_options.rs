@@ -15,9 +15,6 @@ use serde_json::Value;
 /// Key of the annotation.
 pub const ANNOTATION: &str = "orlop.dev/container-options";
 
-/// Path of the `hostPath` volume that a pod with [`ContainerOptions::cdi_devices`] must have.
-pub const CDI_PATH: &str = "/var/run/cdi";
-
 /// Names of the resource limits, as in `docker run --ulimit`.
 pub const ULIMITS: [&str; 16] = [
     "as",
@@ -87,9 +84,6 @@ pub struct ContainerOptions {
     /// Devices of the node, by their absolute paths in the container.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub devices: BTreeMap<String, HostDevice>,
-    /// Names of CDI devices, such as `nvidia.com/gpu=all`. The pod must have a `hostPath` volume for [`CDI_PATH`].
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub cdi_devices: Vec<String>,
 }
 
 /// Device of the node, or all devices in one of its directories.
@@ -282,11 +276,6 @@ impl ContainerOptions {
 
     /// Returns which `hostPath` volume is missing. They keep devices from the pods that Pod Security restricts.
     fn device_conflict(&self, spec: &Value) -> Option<String> {
-        let volumes = crate::json::fields::items(&spec["volumes"]);
-        if !self.cdi_devices.is_empty() && !volumes.iter().any(|it| it["hostPath"]["path"] == CDI_PATH) {
-            return Some(format!("cdiDevices: the pod needs a hostPath volume with the path {CDI_PATH}"));
-        }
-
         let is_host_path =
             |name: &str| find(&spec["volumes"], "name", name).is_some_and(|it| it["hostPath"].is_object());
         let device = self.devices.values().find(|device| !is_host_path(&device.volume))?;
@@ -403,7 +392,6 @@ mod tests {
             (json!({"a": {"devices": {"/dev/a": {"volume": "data", "permissions": "r"}}}}), "not a hostPath"),
             (json!({"a": {"devices": {"/dev/a": {"volume": "host", "permissions": "x"}}}}), "some of r, w"),
             (json!({"a": {"devices": {"/../a": {"volume": "host", "permissions": "r"}}}}), "absolute path"),
-            (json!({"a": {"cdiDevices": ["a.io/gpu=0"]}}), "needs a hostPath volume"),
             (json!({"a": {"seed": {"/none": {}}}}), "not the mountPath"),
             (json!({"a": {"seed": {"/host": {}}}}), "must be an emptyDir"),
             (json!({"a": {"seed": {"/shm": {}}}}), "on disk"),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use api_typed::annotations::CONTAINER_OPTIONS;
-use api_typed::container_options::{ContainerOptions, of_container};
+use api_typed::container_options::{ContainerOptions, HostDevice, of_container};
 use api_typed::object::Object as _;
 use client::core::event_correlator::EventType;
 use cri::{ContainerConfig, Device};
@@ -36,7 +36,9 @@ pub(super) async fn apply(
         let message = format!("Container {}: {warning}", container.name);
         node.recorder.event(pod, EventType::Warning, "ContainerOptionLimited", message);
     }
-    add_devices(node, pod, options, config)?;
+    for (target, device) in &options.devices {
+        config.devices.extend(devices(node, pod, target, device)?);
+    }
 
     let fs_group = |volume: &str| {
         let published = node.volumes.published(pod.uid(), volume);
@@ -57,53 +59,46 @@ pub(super) async fn apply(
     Ok(())
 }
 
-/// Adds the devices of the options. The runtime allows them in the container's cgroup.
-fn add_devices(
+/// Returns the devices for one path in the container. The runtime allows them in the container's cgroup.
+fn devices(
     node: &KubeletContext,
     pod: &Pod,
-    options: &ContainerOptions,
-    config: &mut ContainerConfig,
-) -> Result<(), CreateContainerError> {
-    config.cdi_devices.add(options.cdi_devices.iter().cloned());
+    target: &str,
+    device: &HostDevice,
+) -> Result<Vec<Device>, CreateContainerError> {
+    // Pod Security has judged only the volume, so nothing else may lead to a device.
+    let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == device.volume);
+    let path = volume.and_then(|it| it.host_path.as_ref()).map(|it| Path::new(&it.path));
+    let source = path.ok_or_else(|| io::Error::other("it has no hostPath volume"));
+    let found = source
+        .and_then(|path| fs::canonicalize(node.config.host_path(path)))
+        .and_then(|source| devices_at(source, target.into(), &device.permissions, MAX_DEVICE_DEPTH));
 
-    for (target, device) in &options.devices {
-        let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == device.volume);
-        let path = volume.and_then(|it| it.host_path.as_ref()).map_or("", |it| it.path.as_str());
-        let found = fs::canonicalize(node.config.host_path(Path::new(path)))
-            .and_then(|source| devices_at(source, target.into(), MAX_DEVICE_DEPTH))
-            .and_then(
-                |found| if found.is_empty() { Err(io::Error::other("it is no device")) } else { Ok(found) },
-            );
-        let found = found.map_err(|error| {
-            CreateContainerError::Config(format!(
-                "cannot use the device {path} of the node {}: {error}; connect it, or choose another node",
-                node.config.node_name
-            ))
-        })?;
-
-        for (host_path, container_path) in found {
-            config.devices.push(Device {
-                host_path,
-                container_path,
-                permissions: device.permissions.clone(),
-            });
-        }
-    }
-    Ok(())
+    let cause = match found {
+        Ok(found) if !found.is_empty() => return Ok(found),
+        Ok(_) => "it is no device".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let message = format!("cannot use the device for {target}: {cause}; connect it, or choose another node");
+    Err(CreateContainerError::Config(message))
 }
 
-/// Returns the devices at or below `source`, each with its path in the container. Links are not followed.
-fn devices_at(source: PathBuf, target: PathBuf, depth: usize) -> io::Result<Vec<(PathBuf, PathBuf)>> {
+/// Returns the devices at or below `source`. Links are not followed.
+fn devices_at(source: PathBuf, target: PathBuf, access: &str, depth: usize) -> io::Result<Vec<Device>> {
     let kind = fs::symlink_metadata(&source)?.file_type();
     if kind.is_char_device() || kind.is_block_device() {
-        return Ok(vec![(source, target)]);
+        return Ok(vec![Device {
+            host_path: source,
+            container_path: target,
+            permissions: access.to_owned(),
+        }]);
     }
 
     let mut found = Vec::new();
     if kind.is_dir() && depth > 0 {
         for entry in fs::read_dir(&source)? {
             let entry = entry?;
-            found.extend(devices_at(entry.path(), target.join(entry.file_name()), depth - 1)?);
+            found.extend(devices_at(entry.path(), target.join(entry.file_name()), access, depth - 1)?);
         }
     }
     Ok(found)

@@ -233,7 +233,7 @@ pub struct Resource {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct DeviceMapping {
-    /// Path on the host, or the name of a CDI device.
+    /// Path on the host.
     pub source: String,
     pub target: String,
     pub permissions: Option<String>,

@@ -1,7 +1,7 @@
 //! User, privileges and limits of a container's processes.
 
 use api::json::fields::items;
-use api_typed::container_options::{CDI_PATH, ContainerOptions, HostDevice, Ulimit};
+use api_typed::container_options::{ContainerOptions, HostDevice, Ulimit};
 use compose_model::Service;
 use serde_json::{Value, json};
 
@@ -87,29 +87,24 @@ fn add_devices(
     template: &mut Template,
 ) {
     for (index, device) in service.devices.iter().enumerate() {
-        let is_path = device.source.starts_with('/');
-        let path = if is_path { device.source.as_str() } else { CDI_PATH };
+        let path = &device.source;
+        if !path.starts_with('/') {
+            let message = "must be an absolute path; for a GPU, use gpus";
+            cx.refuse(&Key::of(service).at("devices").at(index), message);
+            continue;
+        }
+
         let volume = path_name("host", path);
         template.volumes.insert(volume.clone(), json!({"hostPath": {"path": path}}));
-        template.host_paths.insert(path.to_owned());
+        template.host_paths.insert(path.clone());
         template.is_exclusive = true;
 
-        if is_path {
-            // Docker also takes `SOURCE:PERMISSIONS`.
-            let (target, permissions) = if device.target.chars().all(|letter| "rwm".contains(letter)) {
-                (&device.source, device.target.as_str())
-            } else {
-                (&device.target, device.permissions.as_deref().unwrap_or("rwm"))
-            };
-            options
-                .devices
-                .insert(target.clone(), HostDevice { volume, permissions: permissions.to_owned() });
-        } else if device.source.contains('=') {
-            options.cdi_devices.push(device.source.clone());
-        } else {
-            let message = "must be an absolute path, or a CDI device such as nvidia.com/gpu=all";
-            cx.refuse(&Key::of(service).at("devices").at(index), message);
-        }
+        // Docker also takes `SOURCE:PERMISSIONS`.
+        let is_short = device.target.chars().all(|letter| "rwm".contains(letter));
+        let target = if is_short { path } else { &device.target };
+        let permissions = if is_short { Some(&device.target) } else { device.permissions.as_ref() };
+        let permissions = permissions.map_or("rwm", String::as_str).to_owned();
+        options.devices.insert(target.clone(), HostDevice { volume, permissions });
     }
 }
 
