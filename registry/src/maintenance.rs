@@ -99,11 +99,8 @@ impl Registry {
             unavailable: (0, start),
             is_waiting: false,
         };
-        cancel
-            .run_until_cancelled(async {
-                tokio::join!(images.run(), build_history::run(&self), follow::run(&self))
-            })
-            .await;
+        let loops = async { tokio::join!(images.run(), build_history::run(&self), follow::run(&self)) };
+        cancel.run_until_cancelled(loops).await;
     }
 }
 

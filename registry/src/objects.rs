@@ -40,9 +40,9 @@ pub(crate) struct Objects {
 }
 
 #[derive(Deserialize)]
-struct Page<T> {
+pub(crate) struct Page<T> {
     metadata: PageMetadata,
-    items: Vec<T>,
+    pub(crate) items: Vec<T>,
 }
 
 #[derive(Deserialize)]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::component::pod_security::policy::SecurityLevel;
-use api_typed::app::{APP_LABEL, SERVICE_LABEL};
+use api_typed::app::{APP_LABEL, SERVICE_LABEL, template_owner};
 use api_typed::object::{Object as _, TypedObject};
 use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
 use builder_core::BuildOptions;
@@ -128,9 +128,8 @@ pub async fn draft(
 async fn confirm_access(deployment: &mut Deployment<'_>, draft: &Draft, service: Option<&str>) -> Result<()> {
     let mut objects = draft.spec.objects.clone();
     if let Some(label) = service.map(service_label) {
-        objects.retain(|object| {
-            api_typed::app::template_owner(object)["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL]
-                == label
+        objects.retain(|it| {
+            template_owner(it)["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == label
         });
     }
     access::confirm(deployment, &objects).await

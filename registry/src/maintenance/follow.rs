@@ -17,14 +17,14 @@ use nodeagent_core::keyring::Keyring;
 use oci::name::{DEFAULT_TAG, FETCHED_PREFIX};
 use oci::{Digest, ImageName};
 use registry_core::node_api::{TAG_PATH, TagQuery};
-use serde::Deserialize;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{FailureLog, ROUND_INTERVAL};
 use crate::clock::{Instant, sleep, timeout};
 use crate::error::Error;
 use crate::nodes::Nodes;
-use crate::objects::GROUP;
+use crate::objects::{GROUP, Page};
 use crate::registry::Registry;
 
 const PARALLEL_CHECKS: usize = 8;
@@ -34,11 +34,6 @@ const MAX_PULL_SECRETS: usize = 16;
 
 /// Time of the last check, by the UID of the App, the tag, and the image that the App had for it.
 type Checks = BTreeMap<[String; 3], Instant>;
-
-#[derive(Deserialize)]
-struct List<T> {
-    items: Vec<T>,
-}
 
 /// Check of one tag of an App.
 #[derive(Clone, Copy)]
@@ -64,8 +59,8 @@ pub(super) async fn run(registry: &Registry) {
 /// Checks the tag of each App that has waited longest, so that slow registries cannot take the time of other Apps.
 /// Returns the time until the next round.
 async fn round(registry: &Registry, checks: &mut Checks) -> Result<Duration, Error> {
-    let list: List<Value> =
-        registry.objects.get(&format!("{GROUP}/apps?labelSelector={}", follow::LABEL)).await?;
+    let path = format!("{GROUP}/apps?labelSelector={}", follow::LABEL);
+    let list: Page<Value> = registry.objects.get(&path).await?;
     // Error ignored: the App controller reports an App that it cannot read.
     let apps: Vec<App> = list.items.iter().filter_map(|app| App::deserialize(app).ok()).collect();
     let current: Vec<_> =
@@ -76,9 +71,8 @@ async fn round(registry: &Registry, checks: &mut Checks) -> Result<Duration, Err
     for app in apps.iter().filter(|app| app.is_settled()) {
         let tags = app.spec.follow.iter().map(|(name, tag)| (checks.get(&key(app, name)), name, tag));
         let due = tags.filter(|(last, _, tag)| last.is_none_or(|last| last.elapsed() >= interval(tag)));
-        if let Some((_, reference, tag)) =
-            due.max_by_key(|(last, ..)| last.map_or(Duration::MAX, Instant::elapsed))
-        {
+        let oldest = due.max_by_key(|(last, ..)| last.map_or(Duration::MAX, Instant::elapsed));
+        if let Some((_, reference, tag)) = oldest {
             let check = Check { registry, app, reference, deploys: tag.deploy };
             pending.push(async move { (key(app, reference), check.run().await) });
         }
@@ -118,7 +112,7 @@ impl Check<'_> {
         let mut state = app.tag_states().remove(reference).unwrap_or_default();
         state.add_tried(pinned(app, reference));
 
-        match self.update(state.clone()).await {
+        match self.update(state.tried.clone()).await {
             Err(error) if error.status != StatusCode::CONFLICT => {
                 state.failures = state.failures.saturating_add(1).min(MAX_FAILURES);
                 state.error = format!("{:.300}", error.message);
@@ -129,26 +123,20 @@ impl Check<'_> {
     }
 
     /// Records the image that a tag has now. If the App has never had that, it becomes a revision with the same write.
-    async fn update(self, state: TagState) -> Result<(), Error> {
+    async fn update(self, tried: Vec<String>) -> Result<(), Error> {
         let Self { registry, app, reference, .. } = self;
         let latest = self.latest_image().await?;
-        let mut state = TagState {
-            pinned: pinned(app, reference).to_owned(),
-            latest,
-            tried: state.tried,
-            ..TagState::default()
-        };
+        let pinned = pinned(app, reference).to_owned();
+        let mut state = TagState { pinned, latest, tried, ..TagState::default() };
         if !self.deploys || state.has_tried(&state.latest) {
             return self.write(state, json!({})).await;
         }
 
         // A user may have deployed and undone the image since the last check.
         let namespace = app.namespace();
-        let path = format!(
-            "/apis/apps/v1/namespaces/{namespace}/controllerrevisions?labelSelector={APP_LABEL}%3D{}",
-            app.name()
-        );
-        let stored: List<ControllerRevision> = registry.objects.get(&path).await?;
+        let selector = format!("labelSelector={APP_LABEL}%3D{}", app.name());
+        let path = format!("/apis/apps/v1/namespaces/{namespace}/controllerrevisions?{selector}");
+        let stored: Page<ControllerRevision> = registry.objects.get(&path).await?;
         let latest = state.latest.clone();
         let is_known = stored.items.iter().any(|revision| revision.data.0["images"][reference] == latest);
         let spec = app.with_newer_image(reference, &latest, &stored.items).filter(|_| !is_known);
@@ -194,16 +182,11 @@ impl Check<'_> {
             return Err(Error::unavailable(format!("the App has only a copy of the image; {advice}")));
         }
 
-        let tag = reference
-            .rsplit_once(':')
-            .map(|(_, tag)| tag)
-            .filter(|tag| !tag.contains('/'))
-            .unwrap_or(DEFAULT_TAG);
+        let tag = reference.rsplit_once(':').map(|(_, tag)| tag);
+        let tag = tag.filter(|tag| !tag.contains('/')).unwrap_or(DEFAULT_TAG);
         let repository = registry.objects.image(&image).await?;
-        let digest = repository.status.tags.get(tag);
-        let digest =
-            digest.ok_or_else(|| Error::unavailable(format!("{name} no longer has the tag {tag}")))?;
-        Ok(format!("{name}@{digest}"))
+        let latest = repository.status.tags.get(tag).map(|digest| format!("{name}@{digest}"));
+        latest.ok_or_else(|| Error::unavailable(format!("{name} no longer has the tag {tag}")))
     }
 
     /// Lets a node look up a tag, with its mirrors. Only a node that has a pod of the namespace gets pull secrets.
@@ -214,11 +197,8 @@ impl Check<'_> {
         let first = usize::from(rand::random::<u16>()) % nodes.len().max(1);
         nodes.rotate_left(first);
 
-        let mut query = TagQuery {
-            namespace: app.namespace().to_owned(),
-            reference: reference.to_owned(),
-            credentials: Vec::new(),
-        };
+        let namespace = app.namespace().to_owned();
+        let mut query = TagQuery { namespace, reference: reference.to_owned(), credentials: Vec::new() };
         let mut chosen = nodes.first();
         for node in &nodes {
             let has_pod = registry.cluster.has_pod(node, app.namespace()).await;
@@ -236,9 +216,8 @@ impl Check<'_> {
             let answer = registry.copies.nodes.write(node, Method::POST, TAG_PATH, body).await?;
             Nodes::json::<Digest>(node, answer).await
         };
-        let answer = timeout(LOOKUP_TIMEOUT, lookup).await;
-        let answer =
-            answer.map_err(|_| Error::unavailable(format!("node {node}: the registry does not respond")))?;
+        let silent = |_| Error::unavailable(format!("node {node}: the registry does not respond"));
+        let answer = timeout(LOOKUP_TIMEOUT, lookup).await.map_err(silent)?;
         answer.map_err(|error| Error::unavailable(error.to_string()))
     }
 
@@ -249,11 +228,8 @@ impl Check<'_> {
         let account: Value = registry.objects.get(&format!("{path}/serviceaccounts/default")).await?;
 
         let mut keyring = Keyring::default();
-        for reference in items(&account["imagePullSecrets"]).iter().take(MAX_PULL_SECRETS) {
-            let name = text(&reference["name"]);
-            if !is_dns1123_subdomain(name) {
-                continue;
-            }
+        let names = items(&account["imagePullSecrets"]).iter().map(|reference| text(&reference["name"]));
+        for name in names.filter(|name| is_dns1123_subdomain(name)).take(MAX_PULL_SECRETS) {
             match registry.objects.get::<Secret>(&format!("{path}/secrets/{name}")).await {
                 // As in a pull, the other Secrets may do. The pods have events about this one.
                 Ok(secret) => drop(keyring.add(&secret)),

@@ -118,11 +118,8 @@ fn annotate(object: &mut Value, name: &str, value: &Value) {
 impl AppSpec {
     /// Returns a stopped workload that is no Job or CronJob. Other workloads and routes may fail only because they need it.
     pub fn stopped_server(&self) -> Option<ObjectId> {
-        self.objects
-            .iter()
-            .filter(|entry| is_stopped(entry))
-            .map(ObjectId::of)
-            .find(|id| !id.is_job() && !id.is_cron_job())
+        let mut stopped = self.objects.iter().filter(|entry| is_stopped(entry)).map(ObjectId::of);
+        stopped.find(|id| !id.is_job() && !id.is_cron_job())
     }
 
     /// Copies the stops and restarts of the revision that runs, so that they are no change.

@@ -54,22 +54,14 @@ pub(crate) fn followed_tags(cx: &mut Context<'_>) -> BTreeMap<String, FollowedTa
         let is_tag = |image: &&str| cx.requirements.images.contains_key(*image) && !image.contains('@');
         let Some(reference) = service.image.as_deref().filter(is_tag) else {
             if tag.is_some() {
-                cx.refuse(
-                    &key,
-                    "needs an image with a tag, without a digest and without build; remove the key",
-                );
+                cx.refuse(&key, "needs an image with a tag, and no digest or build; remove the key");
             }
             continue;
         };
-        if let Some((other, its)) = tags.insert(reference, (service.name.as_str(), tag))
-            && its != tag
-        {
-            cx.refuse(
-                &key,
-                format!(
-                    "{other} has the image {reference} too; give both the same follow and pull_refresh_after"
-                ),
-            );
+        let earlier = tags.insert(reference, (service.name.as_str(), tag));
+        if let Some((other, _)) = earlier.filter(|(_, its)| *its != tag) {
+            let advice = "give both the same follow and pull_refresh_after";
+            cx.refuse(&key, format!("{other} has the image {reference} too; {advice}"));
         }
         if tag.is_some() && cx.options.plain {
             cx.warn(&key, "only orlop deploy obeys this");

@@ -99,15 +99,11 @@ pub fn plan(namespace: &str, name: &str, app: Option<&App>, current: &Current, c
         plan.steps.push(Step::new(Action::Update, own.clone(), "update the stored variables".to_owned()));
     }
     if app.is_some_and(|app| app.spec.rollout != spec.rollout) {
-        let step = Step::new(Action::Update, own, "update the rollout policy".to_owned());
+        let step = Step::new(Action::Update, own.clone(), "update the rollout policy".to_owned());
         plan.steps.push(Step { fields: vec!["rollout".to_owned()], ..step });
     }
     if app.is_some_and(|app| app.spec.follow != spec.follow) {
-        let step = Step::new(
-            Action::Update,
-            Object::new("App", namespace, name),
-            "update the followed tags".to_owned(),
-        );
+        let step = Step::new(Action::Update, own, "update the followed tags".to_owned());
         plan.steps.push(Step { fields: vec!["follow".to_owned()], ..step });
     }
     plan

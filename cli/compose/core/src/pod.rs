@@ -169,10 +169,8 @@ fn add_resolver(cx: &mut Context<'_>, service: &Service, template: &mut Template
     for (name, address) in &service.extra_hosts {
         let name = name.to_ascii_lowercase();
         if !is_dns1123_subdomain(&name) {
-            cx.refuse(
-                &key.at("extra_hosts"),
-                format!("{name} is not a hostname; use letters, digits, '-' and '.'"),
-            );
+            let message = format!("{name} is not a hostname; use letters, digits, '-' and '.'");
+            cx.refuse(&key.at("extra_hosts"), message);
         } else if address == "host-gateway" {
             let names = template.annotations.entry(HOST_GATEWAY.to_owned());
             names.and_modify(|names| *names = format!("{names},{name}")).or_insert(name);

@@ -232,12 +232,6 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
             options.retain(|name, _| !["bind", "rbind", "ro"].contains(&name.trim()));
             json!({"hostPath": {"path": text("device")}})
         }
-        ("cifs" | "smb3", _) => {
-            let message = "nodes do not mount SMB shares; mount it in /etc/fstab of a node, and write type: none, o: bind \
-                 and that path as the device";
-            cx.refuse(key, message);
-            return in_memory(None);
-        }
         ("tmpfs", _) => {
             let uses =
                 |mount: &Mount| mount.kind == MountKind::Volume && mount.source.as_deref() == Some(name);
@@ -251,7 +245,7 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
         }
         _ => {
             let message = "must have the type tmpfs, or nfs with a device such as :/export, or o: bind with a path as the \
-                 device; remove the key, or create a claim and use external";
+                 device; mount other file systems, such as SMB, on a node and bind that path";
             cx.refuse(key, message);
             return in_memory(None);
         }
@@ -406,10 +400,8 @@ fn data<'a>(
     let image = match first {
         // The image is no longer needed, but dropping it would replace the pods. It exists while a revision has it.
         Some(first) if uses.policy.is_some() => {
-            let mut volumes = cluster
-                .previous_objects()
-                .map(template_owner)
-                .flat_map(|it| items(&it["spec"]["template"]["spec"]["volumes"]));
+            let entries = cluster.previous_objects().map(template_owner);
+            let mut volumes = entries.flat_map(|it| items(&it["spec"]["template"]["spec"]["volumes"]));
             volumes.any(|volume| volume["image"]["reference"] == first).then(|| first.to_owned())
         }
         Some(first) if current.is_some_and(|current| digest(current) != digest(first)) => {

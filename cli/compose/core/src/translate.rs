@@ -139,9 +139,8 @@ fn validate(cx: &mut Context<'_>) {
 fn explain_plain(cx: &mut Context<'_>, has_unknown_images: bool) {
     let is_used = |cx: &Context<'_>, annotation: &str| {
         let has = |metadata: &Value| metadata["annotations"][annotation].is_string();
-        cx.objects
-            .values()
-            .any(|(it, _)| has(&it["metadata"]) || has(&template_owner(it)["spec"]["template"]["metadata"]))
+        let mut objects = cx.objects.values().map(|(object, _)| object);
+        objects.any(|it| has(&it["metadata"]) || has(&template_owner(it)["spec"]["template"]["metadata"]))
     };
     let key = Key::default();
     for (annotation, meaning) in ONLY_IN_ORLOP {

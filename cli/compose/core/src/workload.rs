@@ -147,9 +147,7 @@ fn check_schedule(cx: &mut Context<'_>, member: &Member<'_>) {
     ];
 
     for (_, obstacle) in obstacles.iter().filter(|(applies, _)| *applies && member.schedule.is_some()) {
-        let message = format!(
-            "a service that runs on a schedule cannot {obstacle}; give the schedule to a service of its own"
-        );
+        let message = format!("a service that runs on a schedule cannot {obstacle}; add a service for it");
         cx.refuse(&Key::of(service).at(EXTENSION).at("schedule"), message);
     }
 }
@@ -201,7 +199,7 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
         Restart::Always if member.schedule.is_some() => {
             cx.warn(
                 &key.at("restart"),
-                "is ignored with a schedule; to repeat a failed run, write on-failure",
+                "is ignored with a schedule; to repeat failed runs, write on-failure",
             );
             Kind::Job { awaited: true, retries: Some(0) }
         }

@@ -118,7 +118,12 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
             })
         };
         let remaining = stopped.iter().find(|&it| !is_applied(it) || pods.iter().any(|pod| runs(pod, it)));
-        let remaining = remaining.map(|it| it.service).or(first_unsuspended(target, &cron_jobs).await?);
+        let mut remaining = remaining.map(|it| it.service);
+        for &name in &cron_jobs {
+            let found = target.client.get_opt::<CronJob>(Some(&target.namespace), name).await?;
+            remaining = remaining.or(found.filter(|it| it.spec.suspend != Some(true)).map(|_| name));
+        }
+
         let Some(remaining) = remaining else { break };
         ensure!(start.elapsed() < limit, "{remaining} has not stopped yet; see `orlop why {argument}`");
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -129,18 +134,6 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
         print_result(&format!("{name} starts no more runs; one that has begun goes on"));
     }
     Ok(())
-}
-
-/// Returns the first of some CronJobs that can still start a run.
-async fn first_unsuspended<'a>(target: &Target, names: &[&'a str]) -> Result<Option<&'a str>> {
-    for &name in names {
-        let found = target.client.get_opt::<CronJob>(Some(&target.namespace), name).await;
-        let found = found.with_context(|| format!("cannot read the CronJob {name}"))?;
-        if found.is_some_and(|it| it.spec.suspend != Some(true)) {
-            return Ok(Some(name));
-        }
-    }
-    Ok(None)
 }
 
 /// Returns whether a pod belongs to a workload, and has not ended.

@@ -110,24 +110,23 @@ fn rows<'a>(spec: &'a AppSpec, pods: &'a [Value], deployments: &[Value], now: Ti
             let record = deployment.and_then(|it| it["metadata"]["annotations"][SCALED_TO_ZERO].as_str());
             let stops = |entry: &Value| is_stopped(entry) && has_container(&entry["spec"]["template"]);
             let has_row = pods.iter().any(|pod| !is_one_off(pod) && has_container(pod));
-            let cron_job = spec.objects.iter().find(|entry| {
-                ObjectId::of(entry).is_cron_job() && has_container(&template_owner(entry)["spec"]["template"])
-            });
+            let is_own = |entry: &&Value| has_container(&template_owner(entry)["spec"]["template"]);
+            let cron_job = spec.objects.iter().filter(is_own).find(|it| ObjectId::of(it).is_cron_job());
             let scheduled = cron_job.map(|it| format!("Scheduled ({})", text_at(it, "/spec/schedule")));
-            let (state, status) =
-                if cron_job.is_some_and(is_stopped) || !has_row && spec.objects.iter().any(stops) {
-                    (State::Exited, "Stopped")
-                } else if pods.iter().any(is_replica) || spec.objects.iter().any(is_job) {
-                    continue;
-                } else if let Some(scheduled) = &scheduled {
-                    (State::Idle, scheduled.as_str())
-                } else if ScaledToZero::of(replicas, record).is_some() {
-                    (State::Idle, "Idle (the next request starts it)")
-                } else if replicas == Some(0) {
-                    continue;
-                } else {
-                    (State::Missing, "No pod")
-                };
+            let is_suspended = cron_job.is_some_and(is_stopped);
+            let (state, status) = if is_suspended || !has_row && spec.objects.iter().any(stops) {
+                (State::Exited, "Stopped")
+            } else if pods.iter().any(is_replica) || spec.objects.iter().any(is_job) {
+                continue;
+            } else if let Some(scheduled) = &scheduled {
+                (State::Idle, scheduled.as_str())
+            } else if ScaledToZero::of(replicas, record).is_some() {
+                (State::Idle, "Idle (the next request starts it)")
+            } else if replicas == Some(0) {
+                continue;
+            } else {
+                (State::Missing, "No pod")
+            };
             rows.push(Row { state, status: status.to_owned(), ..row(spec, template, container, now) });
         }
     }

@@ -68,13 +68,11 @@ fn followed_tags(app: &App) -> Vec<Finding> {
             } else {
                 "it is deployed automatically when the App is ready, and none of its services is stopped"
             };
-            let command =
-                format!("orlop compose -p {} up -d --pull always -n {}", app.name(), app.namespace());
-            let fix = Fix::guess("deploy the newest images, in the folder of the project").command(command);
+            let compose = format!("orlop compose -p {} -n {}", app.name(), app.namespace());
+            let fix = Fix::guess("deploy the newest images, in the folder of the project");
+            let fix = fix.command(format!("{compose} up -d --pull always")).risk(Risk::RestartsPods);
             let notice = Finding::notice("NewerImage", id, format!("has a newer image for the tag {tag}"));
-            notices.push(
-                notice.with_evidence(deploys.then(|| reason.to_owned())).fix(fix.risk(Risk::RestartsPods)),
-            );
+            notices.push(notice.with_evidence(deploys.then(|| reason.to_owned())).fix(fix));
         }
     }
     notices

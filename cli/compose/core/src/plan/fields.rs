@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::json::fields::{items, text};
-use api_typed::app::DATA_FROM;
+use api_typed::app::{DATA_FROM, template_owner};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
@@ -83,11 +83,8 @@ fn variables(entry: &Value, secrets: &Secrets) -> Option<BTreeMap<(usize, String
         variables.extend(of_secret(0, source)?);
     }
 
-    for (index, container) in
-        items(&api_typed::app::template_owner(entry)["spec"]["template"]["spec"]["containers"])
-            .iter()
-            .enumerate()
-    {
+    let pod = &template_owner(entry)["spec"]["template"]["spec"];
+    for (index, container) in items(&pod["containers"]).iter().enumerate() {
         for source in items(&container["envFrom"]) {
             variables.extend(of_secret(index, source["secretRef"]["name"].as_str()?)?);
         }
