@@ -12,6 +12,8 @@ use crate::eviction::Observation;
 /// Maximum size of the archive, in percent of its disk and in bytes.
 const MAX_PERCENT: u64 = 5;
 const MAX_BYTES: u64 = 2 << 30;
+/// Free space with which the archive need not shrink, however full its disk is in percent.
+const ENOUGH_FREE_BYTES: u64 = 4 << 30;
 /// Maximum number of files.
 const MAX_FILES: usize = 10_000;
 
@@ -26,11 +28,12 @@ pub struct ArchivedFile {
     pub bytes: u64,
 }
 
-/// Returns the size that an archive of `bytes` may have. On a disk so full that images are removed, it shrinks first.
+/// Returns the size that an archive of `bytes` may have. It shrinks before pods are evicted, and on a small disk before
+/// images are removed.
 pub fn max_bytes(disk: Observation, bytes: u64) -> u64 {
     let percent = disk.capacity / 100;
-    let used = disk.capacity.saturating_sub(disk.available);
-    let excess = used.saturating_sub(percent * (IMAGE_GC_HIGH_PERCENT - 1));
+    let wanted_free = (percent * (101 - IMAGE_GC_HIGH_PERCENT)).min(ENOUGH_FREE_BYTES);
+    let excess = wanted_free.saturating_sub(disk.available);
     bytes.saturating_sub(excess).min(percent * MAX_PERCENT).min(MAX_BYTES)
 }
 
@@ -86,5 +89,11 @@ mod tests {
     fn archive_shrinks_before_images_are_removed() {
         let limit = |available| max_bytes(Observation { capacity: 1000, available }, 80);
         assert_eq!([limit(500), limit(100), limit(0)], [50, 20, 0]);
+    }
+
+    #[test]
+    fn archive_on_a_large_disk_shrinks_only_if_little_is_free() {
+        let limit = |gib: u64| max_bytes(Observation { capacity: 250 << 30, available: gib << 30 }, 1 << 30);
+        assert_eq!([limit(30), limit(4), limit(3)], [1 << 30, 1 << 30, 0]);
     }
 }
