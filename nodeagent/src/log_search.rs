@@ -1,14 +1,14 @@
 //! Search in the logs of a namespace on this node (docs/adr/078-log-search.md). Everything here blocks.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Take};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
-use api_typed::log_search::{ALL_PODS, Line, NodeSearch, Query, Record, Tail};
+use api_typed::log_search::{ALL_PODS, Line, NodeSearch, Query, Record};
 use api_typed::object::Object as _;
 use hostfile::if_exists;
 use jiff::{SignedDuration, Timestamp};
@@ -24,6 +24,8 @@ use crate::pod_logs::PodLogs;
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Size from which a line is split.
 const MAX_LINE_BYTES: usize = 256 * 1024;
+/// Maximum size of the lines that [`Tail`] holds.
+const MAX_TAIL_BYTES: usize = 16 << 20;
 
 /// Running search.
 struct Search<'a> {
@@ -50,6 +52,17 @@ struct Cursor {
     head: Option<Line>,
 }
 
+/// Last lines of each container.
+#[derive(Default)]
+struct Tail {
+    /// Lines by their number in the answer, each with the index of its cursor.
+    lines: BTreeMap<u64, (usize, Line)>,
+    /// Numbers of the lines of each cursor.
+    numbers: BTreeMap<usize, VecDeque<u64>>,
+    bytes: usize,
+    has_dropped: bool,
+}
+
 /// Sends the matching lines in the order of their times, as chunks of records. `bound` are the node's pods.
 pub(crate) fn run(
     logs: &PodLogs,
@@ -69,28 +82,57 @@ pub(crate) fn run(
         heap.push(Reverse((first.unwrap_or(Timestamp::MIN), index)));
     }
 
-    let mut tail = Tail::new(&request.query);
+    let mut tail = Tail::default();
     while let Some(Reverse((_, index))) = heap.pop() {
         let cursor = &mut cursors[index];
-        if let Some(line) = cursor.head.take() {
-            tail.push(line, &mut search.out);
-            search.flush(CHUNK_BYTES)?;
+        match (cursor.head.take(), request.query.tail) {
+            (Some(line), Some(limit)) => tail.push(index, line, limit),
+            (Some(line), None) => search.write(&Record::Line(line))?,
+            (None, _) => {}
         }
         cursor.head = cursor.next_match(&mut search)?;
         heap.extend(cursor.head.as_ref().map(|line| Reverse((line.time, index))));
     }
 
-    for record in tail.finish() {
-        record.write(&mut search.out);
-        search.flush(CHUNK_BYTES)?;
+    if tail.has_dropped {
+        search
+            .notify("earlier lines are left out, because the last lines have more than 16 MiB".to_owned())?;
     }
-    search.flush(1)
+    tail.lines.into_values().try_for_each(|(_, line)| search.write(&Record::Line(line)))?;
+    search.write(&Record::End)
 }
 
 /// Returns the time of the next entry, or the earliest time if it is damaged.
 fn first_time(reader: &mut BufReader<Take<File>>) -> io::Result<Timestamp> {
     let word = reader.fill_buf()?.split(|byte| *byte == b' ').next().unwrap_or(&[]);
     Ok(String::from_utf8_lossy(word).parse().unwrap_or(Timestamp::MIN))
+}
+
+// === impl Tail ===
+
+impl Tail {
+    fn push(&mut self, cursor: usize, line: Line, limit: usize) {
+        let size = |line: &Line| size_of::<Line>() + line.pod.len() + line.container.len() + line.text.len();
+        let number = self.lines.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.bytes += size(&line);
+        self.lines.insert(number, (cursor, line));
+
+        let own = self.numbers.entry(cursor).or_default();
+        own.push_back(number);
+        if own.len() > limit
+            && let Some((_, oldest)) = own.pop_front().and_then(|number| self.lines.remove(&number))
+        {
+            self.bytes -= size(&oldest);
+        }
+
+        while self.bytes > MAX_TAIL_BYTES
+            && let Some((_, (cursor, oldest))) = self.lines.pop_first()
+        {
+            self.numbers.entry(cursor).or_default().pop_front();
+            self.bytes -= size(&oldest);
+            self.has_dropped = true;
+        }
+    }
 }
 
 // === impl Search ===
@@ -164,13 +206,13 @@ impl Search<'_> {
     }
 
     fn notify(&mut self, message: String) -> io::Result<()> {
-        Record::Notice { message }.write(&mut self.out);
-        self.flush(CHUNK_BYTES)
+        self.write(&Record::Notice { message })
     }
 
-    /// Sends the records if they have at least `min_bytes`.
-    fn flush(&mut self, min_bytes: usize) -> io::Result<()> {
-        if self.out.len() < min_bytes {
+    /// Adds a record, and sends the chunk if it is full or the last one.
+    fn write(&mut self, record: &Record) -> io::Result<()> {
+        record.write(&mut self.out);
+        if self.out.len() < CHUNK_BYTES && *record != Record::End {
             return Ok(());
         }
         self.sender.blocking_send(std::mem::take(&mut self.out)).map_err(|_| io::ErrorKind::BrokenPipe.into())
@@ -348,7 +390,8 @@ mod tests {
         check(Query { pattern: "^f".into(), ..Query::default() }, "four five .");
         check(Query { selector: "app=b".into(), ..Query::default() }, "two six .");
         check(Query { since: at(4), until: at(6), ..Query::default() }, "four five .");
-        check(Query { tail: Some(2), ..Query::default() }, "six seven .");
+        check(Query { tail: Some(2), ..Query::default() }, "two five six seven .");
+        assert_eq!(find(&logs, &NodeSearch { pod: "b".into(), ..request(Query::default()) }), "two six .");
         assert_eq!(
             find(&logs, &NodeSearch { namespace_created: Timestamp::MAX, ..request(Query::default()) }),
             "."

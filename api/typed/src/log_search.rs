@@ -3,8 +3,6 @@
 //! The request is a `GET` of [`path`] with the [`Query`] as JSON in the parameter [`PARAMETER`]. The response has one
 //! [`Record`] as JSON in each line.
 
-use std::collections::VecDeque;
-
 use jiff::{SignedDuration, Timestamp};
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
@@ -13,10 +11,6 @@ use serde::{Deserialize, Serialize};
 pub const PARAMETER: &str = "search";
 /// Name in the path of a search in all pods. No pod can have it.
 pub const ALL_PODS: &str = "-";
-/// Maximum of [`Query::tail`].
-pub const MAX_TAIL: usize = 10_000;
-/// Maximum size of the lines that [`Tail`] holds.
-const MAX_TAIL_BYTES: usize = 16 << 20;
 /// Maximum size of a compiled pattern.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 /// Time after its last line for which nodes keep a log.
@@ -48,7 +42,7 @@ pub struct Query {
     pub until: Option<Timestamp>,
     /// Regular expression that a line must contain.
     pub pattern: String,
-    /// Only this many of the last matching lines, of all pods together.
+    /// Only this many of the last matching lines of each container.
     pub tail: Option<usize>,
 }
 
@@ -101,15 +95,6 @@ pub struct NodeSearch {
     pub with_secrets: bool,
 }
 
-/// Holds back the last lines for [`Query::tail`].
-#[derive(Debug, Default)]
-pub struct Tail {
-    limit: Option<usize>,
-    lines: VecDeque<Line>,
-    bytes: usize,
-    has_dropped: bool,
-}
-
 // === impl Query ===
 
 impl Query {
@@ -130,34 +115,5 @@ impl Record {
         // Error ignored: neither these types nor a vector can fail.
         let _ = serde_json::to_writer(&mut *out, self);
         out.push(b'\n');
-    }
-}
-
-// === impl Tail ===
-
-impl Tail {
-    /// Creates the tail of a query.
-    pub fn new(query: &Query) -> Self {
-        Self { limit: query.tail, ..Self::default() }
-    }
-
-    /// Adds the next line. Without a limit, it is written to `out` at once.
-    pub fn push(&mut self, line: Line, out: &mut Vec<u8>) {
-        let Some(limit) = self.limit else { return Record::Line(line).write(out) };
-        let size = |line: &Line| line.pod.len() + line.container.len() + line.text.len();
-        self.bytes += size(&line);
-        self.lines.push_back(line);
-
-        while self.lines.len() > limit || self.bytes > MAX_TAIL_BYTES {
-            self.has_dropped = self.lines.len() <= limit;
-            self.bytes -= self.lines.pop_front().as_ref().map_or(0, size);
-        }
-    }
-
-    /// Returns the records that end the response.
-    pub fn finish(self) -> impl Iterator<Item = Record> {
-        let message = "earlier lines are left out, because the last lines have more than 16 MiB".to_owned();
-        let notice = self.has_dropped.then_some(Record::Notice { message });
-        notice.into_iter().chain(self.lines.into_iter().map(Record::Line)).chain([Record::End])
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use api_typed::log_search::{Line, Record, Tail};
+use api_typed::log_search::{Line, Record};
 use apiserver_core::plan_types::connect_plan::LogSearchPlan;
 use bytes::Bytes;
 use futures::{StreamExt as _, future, stream};
@@ -61,7 +61,7 @@ pub(super) async fn serve(
         sources.push(source);
     }
 
-    let rest = stream::unfold(Some((sources, Tail::new(&plan.search.query))), next_chunk);
+    let rest = stream::unfold(Some(sources), next_chunk);
     let chunks = stream::iter((!first.is_empty()).then_some(first)).chain(rest);
     let frames = chunks.map(|chunk| Ok::<_, BodyError>(Frame::data(Bytes::from(chunk))));
     let frames = frames.take_until(state.stop.clone().cancelled_owned());
@@ -72,25 +72,25 @@ pub(super) async fn serve(
 }
 
 /// State of the merge. `None` after the last record.
-type Merge = Option<(Vec<Source>, Tail)>;
+type Merge = Option<Vec<Source>>;
 
 /// Returns the records that can be sent before a node must be awaited again.
 async fn next_chunk(merge: Merge) -> Option<(Vec<u8>, Merge)> {
-    let (mut sources, mut tail) = merge?;
+    let mut sources = merge?;
     let mut out = Vec::new();
     loop {
         // The earliest line is known only when each node has sent one, or has ended.
         if let Some(index) = sources.iter().position(|it| it.session.is_some() && it.lines.is_empty()) {
             if !out.is_empty() {
-                return Some((out, Some((sources, tail))));
+                return Some((out, Some(sources)));
             }
             if let Err(why) = sources[index].receive(&mut out).await {
                 sources[index].fail(&why, &mut out);
             }
         } else if let Some(line) = pop_earliest(&mut sources) {
-            tail.push(line, &mut out);
+            Record::Line(line).write(&mut out);
         } else {
-            tail.finish().for_each(|record| record.write(&mut out));
+            Record::End.write(&mut out);
             return Some((out, None));
         }
     }

@@ -70,7 +70,7 @@ pub struct LogsArgs {
     /// Search for lines that match this regular expression
     #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
     grep: Option<String>,
-    /// Number of recent lines to show, in a search of all pods together; -1 shows all. Default: 10 with --selector and no search, otherwise all
+    /// Number of recent lines to show for each container; -1 shows all. Default: 10 with --selector and no search, otherwise all
     #[arg(long, allow_negative_numbers = true, value_name = "LINES")]
     tail: Option<i64>,
     /// Maximum number of bytes to return per container. Default: no limit

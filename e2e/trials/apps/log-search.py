@@ -63,4 +63,15 @@ def check(t):
     if 'ORLOP_TRIAL_LOG_MB' in os.environ:
         t.want(seconds <= 5, f'{seconds:.1f} s')
     last = search(t, pattern='^mark', tail=2)
-    t.want(len(last) == 2 and last[-1]['text'] == f'mark {MARKS}', last)
+    t.want(len(last) == 2 * len(PODS) and last[-1]['text'] == f'mark {MARKS}', last)
+
+    t.kubectl('create', 'role', 'named', '--verb=get', '--resource=pods/log', '--resource-name=a', '--resource-name=-')
+    t.kubectl('create', 'rolebinding', 'named', '--role=named', '--user=ann')
+    query = urllib.parse.quote(json.dumps({'pattern': '^mark'}))
+
+    def as_ann(pod):
+        return t.kubectl('get', '--raw', f'/api/v1/namespaces/{t.ns}/pods/{pod}/log?search={query}', '--as=ann')
+
+    t.want(t.until(lambda: as_ann('a')[0] == 0, 10), as_ann('a'))
+    t.want(as_ann('a')[1].count('mark') == MARKS, as_ann('a'))
+    t.want('forbidden' in as_ann('-')[2].lower(), as_ann('-'))

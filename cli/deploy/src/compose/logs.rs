@@ -30,7 +30,7 @@ pub struct LogsArgs {
     /// Stream new lines until interrupted, also those of new pods
     #[arg(short, long)]
     follow: bool,
-    /// Number of recent lines to show, of all services together, or `all`
+    /// Number of recent lines to show for each container, or `all`
     #[arg(short = 'n', long, value_name = "LINES", default_value = "all", allow_negative_numbers = true, value_parser = parse_tail)]
     tail: i64,
     /// Only lines after a time, such as 2026-01-31T12:00:00Z, or newer than a duration, such as 5m

@@ -58,8 +58,6 @@ pub struct Selection {
     pub ignores_errors: bool,
     /// Time of the last line that a search has shown, by pod and container.
     pub last_times: BTreeMap<(String, String), Timestamp>,
-    /// After a search: the time after which the other existing containers are shown. It replaces `tail`.
-    pub start: Option<Timestamp>,
 }
 
 enum PodEvent {
@@ -343,8 +341,7 @@ impl PodSet<'_> {
         for container in names {
             let initial = Instance::of(pod, &container).filter(|_| !self.has_listed);
             let key = (text_at(pod, "/metadata/name").to_owned(), container.clone());
-            let shown = selection.last_times.get(&key).copied().or(selection.start);
-            let follower = match shown.filter(|_| !self.has_listed) {
+            let follower = match selection.last_times.get(&key).copied().filter(|_| !self.has_listed) {
                 Some(time) => Follower::after(initial, time),
                 None => Follower::new(initial, selection.tail),
             };

@@ -1,11 +1,10 @@
 //! Client of the search in the logs of running and ended pods. It can continue with the lines that are written later.
 
-use std::collections::VecDeque;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use api::flag_duration::parse_duration;
-use api_typed::log_search::{self, Line, MAX_TAIL, Query, Record};
+use api_typed::log_search::{self, Line, Query, Record};
 use client::Client;
 use client::watch::LineStream;
 use futures::future::{BoxFuture, join};
@@ -28,7 +27,7 @@ pub const UNSUPPORTED: &str = "this server cannot search logs; that needs a clus
 /// Lines to find.
 #[derive(Default)]
 pub struct Search {
-    /// Pods. Its `tail` counts the lines of all containers together.
+    /// Pods, and the number of lines of each container.
     pub pods: Selection,
     /// Names of containers; empty for all.
     pub containers: Vec<String>,
@@ -119,16 +118,13 @@ impl Search {
 
     /// Sends the lines that exist, and notes in `pods` where the followers continue.
     async fn read(&mut self, session: &CliSession, sink: &Sender<LogEvent>) -> Result<Option<usize>> {
-        let tail = self.pods.tail.map(|lines| usize::try_from(lines).unwrap_or(usize::MAX));
-        // No label names a CronJob, so the server would also count the lines of other Jobs.
-        let local_tail = tail.filter(|lines| *lines > MAX_TAIL || self.pods.cron_job.is_some());
         let query = Query {
             selector: self.pods.labels.clone(),
             containers: self.containers.clone(),
             since: self.since,
             until: self.until,
             pattern: self.pattern.clone(),
-            tail: tail.filter(|_| local_tail.is_none()),
+            tail: self.pods.tail.map(|lines| usize::try_from(lines).unwrap_or(usize::MAX)),
         };
         let path = log_search::path(&session.namespace, self.pods.pod.as_deref(), &query);
 
@@ -140,8 +136,6 @@ impl Search {
             Err(error) => return Err(session.connection_error(error.into())),
         };
 
-        let mut held = VecDeque::new();
-        let mut first_time = None;
         let mut count = 0;
         let mut has_records = false;
         let mut has_end = false;
@@ -149,7 +143,14 @@ impl Search {
         while let Some(batch) = records.next_batch().await? {
             for record in batch {
                 match serde_json::from_slice(&record) {
-                    Ok(Record::Line(line)) if self.pods.includes_name(&line.pod) => held.push_back(line),
+                    Ok(Record::Line(Line { time, pod, container, text }))
+                        if self.pods.includes_name(&pod) =>
+                    {
+                        count += 1;
+                        self.pods.last_times.insert((pod.clone(), container.clone()), time);
+                        let time = format!("{time:.9}");
+                        send(sink, LogEvent::Line { pod, container, time, content: text }).await?;
+                    }
                     Ok(Record::Line(_)) => {}
                     Ok(Record::Notice { message }) => send(sink, LogEvent::Warning(message)).await?,
                     Ok(Record::Silent { message }) => {
@@ -161,28 +162,14 @@ impl Search {
                     Err(error) => return message(format!("the answer is incomplete: {error}; try again")),
                 }
                 has_records = true;
-
-                if local_tail.is_some_and(|lines| held.len() > lines) {
-                    held.pop_front();
-                }
-                while (local_tail.is_none() || has_end)
-                    && let Some(Line { time, pod, container, text }) = held.pop_front()
-                {
-                    first_time = first_time.or(Some(time));
-                    count += 1;
-                    self.pods.last_times.insert((pod.clone(), container.clone()), time);
-                    send(sink, LogEvent::Line { pod, container, time: format!("{time:.9}"), content: text })
-                        .await?;
-                }
             }
         }
         if !has_end {
             return if has_records { message("the answer is incomplete; try again") } else { Ok(None) };
         }
 
-        // What precedes a full tail is not shown, also for containers that have no line in it.
-        let start = first_time.filter(|_| Some(count) == tail).or(self.since);
-        self.pods.start = Some(start.unwrap_or(Timestamp::UNIX_EPOCH));
+        // All lines of a container that has none in the result are new.
+        self.pods.tail = None;
         if is_complete { Ok(Some(count)) } else { Err(Error::Exit(1)) }
     }
 

@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 use crate::session::Access;
 use crate::stream::{Stream, decode, while_allowed};
 
-/// Number of existing lines, of all containers together.
-const TAIL_LINES: u64 = 1000;
+/// Number of existing lines of each container.
+const TAIL_LINES: u64 = 500;
 /// Maximum number of running containers.
 const MAX_CONTAINERS: usize = 100;
 /// Maximum number of characters of a line.

@@ -2,7 +2,7 @@
 
 use api::kinds;
 use api::selector::LabelSelector;
-use api_typed::log_search::{ALL_PODS, MAX_TAIL, NodeSearch, Query, RETENTION};
+use api_typed::log_search::{ALL_PODS, NodeSearch, Query, RETENTION};
 
 use crate::authz::{self, AuthzAttributes};
 use crate::errors::{ApiError, bad_request};
@@ -22,9 +22,6 @@ pub(super) fn plan(call: &RequestContext<'_>, json: &str) -> Result<LogSearchPla
     let query: Query = serde_json::from_str(json).map_err(|error| invalid("search", &error))?;
     query.regex().map_err(|error| invalid("pattern", &error))?;
     LabelSelector::parse(&query.selector).map_err(|error| invalid("label selector", &error))?;
-    if query.tail.is_some_and(|tail| tail > MAX_TAIL) {
-        return Err(invalid("tail", &format!("the maximum is {MAX_TAIL} lines; use a time range for more")));
-    }
 
     // A permission for the name that stands for all pods is not enough.
     let any_log = AuthzAttributes { verb: "get", name: "", ..AuthzAttributes::of(&call.request.info, "") };
