@@ -15,16 +15,11 @@ pub const ALL_PODS: &str = "-";
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 /// Time after its last line for which nodes keep a log.
 pub const RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// Label of the pod of a build, with the name of the Build.
-pub const BUILD_LABEL: &str = "orlop.dev/build";
 
 /// Returns the path and query of a search in one pod, or in all pods of a namespace.
 pub fn path(namespace: &str, pod: Option<&str>, query: &Query) -> String {
     let json = serde_json::json!(query).to_string();
-    let escape = |byte: u8| {
-        if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") }
-    };
-    let escaped: String = json.bytes().map(escape).collect();
+    let escaped = api::url_encoding::encode(&json);
     format!("/api/v1/namespaces/{namespace}/pods/{}/log?{PARAMETER}={escaped}", pod.unwrap_or(ALL_PODS))
 }
 

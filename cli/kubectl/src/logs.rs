@@ -34,6 +34,7 @@ use crate::help::examples;
 
 /// kubectl's default for `--max-log-requests`.
 const MAX_LOG_REQUESTS: usize = 5;
+const TWO_CONTAINERS: &str = "only one of -c or an inline [CONTAINER] arg is allowed";
 
 /// Print the logs of a container in a pod or a workload
 #[derive(Args, Debug)]
@@ -115,6 +116,7 @@ struct ContainerLog {
 }
 
 /// Reason for a search.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     /// Nothing else can answer.
     Required,
@@ -122,25 +124,31 @@ enum Purpose {
     Preferred,
     /// There is no pod. If it finds no line, the command continues as in kubectl.
     NoPod,
+    /// The command works as in kubectl.
+    Unneeded,
 }
 
 /// Runs `logs`.
 pub async fn run(arguments: &LogsArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
-    if Box::pin(arguments.search(&session)).await? {
-        return Ok(());
-    }
-    if let Some(selection) = arguments.followed_pods(&session).await? {
-        let options = StreamOptions {
-            since: arguments.since,
-            since_time: arguments.since_time.clone(),
-            timestamps: arguments.timestamps,
-            skips_verification: arguments.insecure_skip_tls_verify_backend,
-            start: Instant::now(),
-            sink: None,
+    if let Some((pods, purpose)) = arguments.selection(&session).await? {
+        let pods = Selection {
+            max_streams: arguments.max_log_requests,
+            ignores_errors: arguments.ignore_errors,
+            ..pods
         };
-        return pod_set::follow(&session, &selection, &options).await;
+        if purpose != Purpose::Unneeded && Box::pin(arguments.search(&session, pods.clone(), purpose)).await?
+        {
+            return Ok(());
+        }
+
+        // `--previous` and `--limit-bytes` ask for logs that end.
+        let is_endless = arguments.follow && !arguments.previous && arguments.limit_bytes.is_none();
+        if is_endless && pods.pod.is_none() && purpose != Purpose::NoPod {
+            return arguments.follow_pods(&session, pods).await;
+        }
     }
+
     let pods = arguments.pods(&session).await?;
     let mut logs = Vec::new();
     for pod in &pods {
@@ -178,17 +186,18 @@ impl LogsArgs {
         self.tail.or(self.selector.is_some().then_some(10)).and_then(|tail| u64::try_from(tail).ok())
     }
 
-    /// Returns the pods to search and the reason; `None` if the command works as in kubectl.
-    async fn searched_pods(&self, session: &CliSession) -> Result<Option<(Selection, Purpose)>> {
+    /// Returns the pods that the arguments name, and whether to search them; `None` for other forms of arguments.
+    async fn selection(&self, session: &CliSession) -> Result<Option<(Selection, Purpose)>> {
         let has_filter = self.until.is_some() || self.grep.is_some();
         let has_range = self.since.is_some() || self.since_time.is_some() || self.all_pods;
-        let purpose =
-            if has_filter { Some(Purpose::Required) } else { has_range.then_some(Purpose::Preferred) };
+        let unfiltered = if has_range { Purpose::Preferred } else { Purpose::Unneeded };
+        let purpose = if has_filter { Purpose::Required } else { unfiltered };
         let word = match (&self.selector, self.words.as_slice(), &self.container) {
             (Some(labels), [], _) => {
-                return Ok(Some(Selection { labels: labels.clone(), ..Selection::default() }).zip(purpose));
+                return Ok(Some((Selection { labels: labels.clone(), ..Selection::default() }, purpose)));
             }
             (None, [word], _) | (None, [word, _], None) => word,
+            (None, [_, _], Some(_)) if self.follow || has_filter => return message(TWO_CONTAINERS),
             _ => return Ok(None),
         };
 
@@ -204,22 +213,21 @@ impl LogsArgs {
         };
 
         let purpose = match &named {
-            Some(pods) if pods.pod.is_some() => has_filter.then_some(Purpose::Required),
-            Some(_) => Some(Purpose::Required),
-            None if purpose.is_some() || self.follow => purpose,
-            None => pod_lookup::of(session, &object).await?.is_empty().then_some(Purpose::NoPod),
+            Some(pods) if pods.pod.is_some() && !has_filter => Purpose::Unneeded,
+            Some(_) => Purpose::Required,
+            None if purpose != Purpose::Unneeded || self.follow => purpose,
+            None if pod_lookup::of(session, &object).await?.is_empty() => Purpose::NoPod,
+            None => return Ok(None),
         };
-        let Some(purpose) = purpose else { return Ok(None) };
         Ok(Some((Selection::of(target, &object)?, purpose)))
     }
 
-    /// Prints the result of a search, if the arguments call for one. Returns whether the command is done.
-    async fn search(&self, session: &CliSession) -> Result<bool> {
-        let Some((pods, purpose)) = self.searched_pods(session).await? else { return Ok(false) };
+    /// Prints the result of a search. Returns whether the command is done.
+    async fn search(&self, session: &CliSession, pods: Selection, purpose: Purpose) -> Result<bool> {
         if self.previous || self.limit_bytes.is_some() {
             return match purpose {
                 Purpose::Required => message("a search has neither --previous nor --limit-bytes; use --tail"),
-                Purpose::Preferred | Purpose::NoPod => Ok(false),
+                _ => Ok(false),
             };
         }
         if self.follow && pods.is_build {
@@ -230,17 +238,12 @@ impl LogsArgs {
         let since_time = since_time.or_else(|error| message(format!("invalid --since-time: {error}")))?;
         let has_prefix = self.prefix || (pods.pod.is_none() && !pods.is_build);
         let search = Search {
-            pods: Selection {
-                tail: self.tail.and_then(|tail| u64::try_from(tail).ok()),
-                max_streams: self.max_log_requests,
-                ignores_errors: self.ignore_errors,
-                ..pods
-            },
+            pods: Selection { tail: self.tail.and_then(|tail| u64::try_from(tail).ok()), ..pods },
             containers: Vec::from_iter(self.words.get(1).or(self.container.as_ref()).cloned()),
             since: self.since.map(ago).max(since_time),
             until: self.until,
             pattern: self.grep.clone().unwrap_or_default(),
-            follow: self.follow && !matches!(purpose, Purpose::NoPod),
+            follow: self.follow && purpose != Purpose::NoPod,
         };
 
         let has_colors = pod_set::allows_color();
@@ -255,36 +258,20 @@ impl LogsArgs {
         }
     }
 
-    /// Returns what to follow, if that is a changing set of pods. `--previous` and `--limit-bytes` ask for logs that end.
-    async fn followed_pods(&self, session: &CliSession) -> Result<Option<Selection>> {
-        if !self.follow || self.previous || self.limit_bytes.is_some() {
-            return Ok(None);
-        }
-        let pods = match (&self.selector, self.words.as_slice(), &self.container) {
-            (Some(labels), [], _) => Selection { labels: labels.clone(), ..Selection::default() },
-            (None, [word], _) | (None, [word, _], None) => {
-                let Some((kind, name)) = word.split_once('/') else { return Ok(None) };
-                let api = session.find(kind).await?;
-                if api.resource.kind == "Pod" && api.resource.group.is_empty() {
-                    return Ok(None);
-                }
-                let target = session.target(&api, name);
-                let object = session.client.get_object(&target).await;
-                Selection::of(target, &object.map_err(|error| session.connection_error(error.into()))?)?
-            }
-            (None, [_, _], Some(_)) => {
-                return message("only one of -c or an inline [CONTAINER] arg is allowed");
-            }
-            _ => return Ok(None),
+    /// Prints the new lines of a changing set of pods.
+    async fn follow_pods(&self, session: &CliSession, pods: Selection) -> Result<()> {
+        let options = StreamOptions {
+            since: self.since,
+            since_time: self.since_time.clone(),
+            timestamps: self.timestamps,
+            skips_verification: self.insecure_skip_tls_verify_backend,
+            start: Instant::now(),
+            sink: None,
         };
-        Ok(Some(Selection {
-            container: self.words.get(1).or(self.container.as_ref()).cloned(),
-            all_containers: self.all_containers,
-            tail: self.tail_lines(),
-            max_streams: self.max_log_requests,
-            ignores_errors: self.ignore_errors,
-            ..pods
-        }))
+        let container = self.words.get(1).or(self.container.as_ref()).cloned();
+        let pods =
+            Selection { container, all_containers: self.all_containers, tail: self.tail_lines(), ..pods };
+        pod_set::follow(session, &pods, &options).await
     }
 
     async fn pods(&self, session: &CliSession) -> Result<Vec<Value>> {
@@ -310,7 +297,7 @@ impl LogsArgs {
                     "expected 'logs [-f] [-p] (POD | TYPE/NAME) [-c CONTAINER]'.\nPOD or TYPE/NAME is a required argument for the logs command",
                 );
             }
-            _ => return message("only one of -c or an inline [CONTAINER] arg is allowed"),
+            _ => return message(TWO_CONTAINERS),
         };
         if self.all_pods
             && let Some((kind, name)) = word.split_once('/')

@@ -5,7 +5,6 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use api_typed::app::{APP_LABEL, App};
-use api_typed::log_search::BUILD_LABEL;
 use client::ClientError;
 use client::core::object::ObjectRef;
 use client::params::ListParams;
@@ -15,6 +14,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use registry_core::build::pod::LABEL as BUILD_LABEL;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
@@ -34,7 +34,7 @@ const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pods and containers to follow.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Selection {
     /// Label selector.
     pub labels: String,
