@@ -435,11 +435,7 @@ pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> io::Result
     let logs = node.logs.clone();
     let uid = uid.to_owned();
     let outcome = tokio::task::spawn_blocking(move || {
-        let archive = |file: &std::path::Path| {
-            let _renames = logs.renames.lock();
-            logs.archive_file(file)
-        };
-        if let Err(error) = logs.remove_pod(&uid, archive) {
+        if let Err(error) = logs.remove_pod(&uid) {
             tracing::warn!(uid, %error, "cannot remove the logs of a pod");
         }
         volumes::tear_down(&dir)

@@ -59,12 +59,8 @@ impl PodLogs {
             ObjectMeta { name, namespace, uid, labels, creation_timestamp, ..ObjectMeta::default() };
         let dir = self.archive_dir(pod);
         create_dir(&dir)?;
-        hostfile::write(
-            &dir.join(METADATA),
-            &serde_json::to_vec(&metadata)?,
-            Access::Owner,
-            Durability::Unsynced,
-        )
+        let json = serde_json::to_vec(&metadata)?;
+        hostfile::write(&dir.join(METADATA), &json, Access::Owner, Durability::Unsynced)
     }
 
     /// Saves the last labels of a pod, and as their log the errors of containers that could not start.

@@ -38,6 +38,7 @@ struct Search<'a> {
 }
 
 /// Position in all runs and files of one container.
+#[derive(Default)]
 struct Cursor {
     pod: Arc<Pod>,
     /// Name of the container's directories.
@@ -157,10 +158,8 @@ impl Search<'_> {
         let mut cursors = Vec::new();
         for pod in pods.into_values().filter(is_selected) {
             if query.until.is_none_or(|until| pod.creation_timestamp() < until) {
-                removed.extend(
-                    removed_until(&self.logs.archive_dir(&pod))?
-                        .map(|time| (time, format!("pod {}", pod.name()))),
-                );
+                let time = removed_until(&self.logs.archive_dir(&pod))?;
+                removed.extend(time.map(|time| (time, format!("pod {}", pod.name()))));
             }
             for dir in self.logs.containers(&pod)? {
                 let name = dir.trim_end_matches(SECRET_SUFFIX);
@@ -172,14 +171,7 @@ impl Search<'_> {
                 files.reverse();
 
                 if name == dir || request.with_secrets {
-                    cursors.push(Cursor {
-                        pod: pod.clone(),
-                        dir,
-                        files,
-                        reader: None,
-                        partial: Default::default(),
-                        head: None,
-                    });
+                    cursors.push(Cursor { pod: pod.clone(), dir, files, ..Cursor::default() });
                 } else if !files.is_empty() {
                     self.notify(format!(
                         "the log of pod {} is hidden: its build had secrets, and you may not get Secrets",
@@ -190,11 +182,8 @@ impl Search<'_> {
         }
 
         let of_namespace = removed_until(&self.logs.archive.join(&request.namespace))?;
-        removed.extend(
-            of_namespace
-                .filter(|time| *time > request.namespace_created)
-                .map(|time| (time, "deleted pods".to_owned())),
-        );
+        let of_namespace = of_namespace.filter(|time| *time > request.namespace_created);
+        removed.extend(of_namespace.map(|time| (time, "deleted pods".to_owned())));
         removed.retain(|(time, _)| *time >= since);
         if let Some((time, pod)) = removed.iter().max() {
             let others = if removed.len() > 1 { " and other pods" } else { "" };
@@ -382,7 +371,7 @@ mod tests {
             ],
         );
         pod(&logs, "b", &[("0.log", &["2 stdout F two", "6 stdout P six"])]);
-        logs.remove_pod("a", |file| logs.archive_file(file)).unwrap();
+        logs.remove_pod("a").unwrap();
 
         let check = |query, expected| assert_eq!(find(&logs, &request(query)), expected);
         let at = |second| format!("2020-01-01T00:00:0{second}Z").parse().ok();

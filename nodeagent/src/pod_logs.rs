@@ -38,9 +38,8 @@ pub(crate) struct PodLogs {
 /// If a file cannot be removed.
 pub fn remove_pod_logs(state_dir: &Path) -> io::Result<()> {
     let logs = PodLogs::new(&KubeletConfig::new("", state_dir, Vec::new()));
-    for dir in entries(&state_dir.join("pods")) {
-        logs.remove_pod(&dir.file_name().unwrap_or_default().to_string_lossy(), |_| Ok(()))?;
-    }
+    entries(&state_dir.join("pods"))
+        .try_for_each(|dir| logs.remove_pod(&dir.file_name().unwrap_or_default().to_string_lossy()))?;
     ignore_not_found(fs::remove_dir_all(logs.root.join(ARCHIVE_DIR)))
 }
 
@@ -87,13 +86,16 @@ impl PodLogs {
             .try_for_each(|link| ignore_not_found(fs::remove_file(link)))
     }
 
-    /// Removes all logs and links of a pod, after `archive` was called for each file. Blocks.
-    pub(crate) fn remove_pod(&self, uid: &str, archive: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    /// Archives the logs of a pod, and removes its directory and links. Blocks.
+    pub(crate) fn remove_pod(&self, uid: &str) -> io::Result<()> {
         let suffix = format!("_{uid}");
         let dirs = entries(&self.root.join("pods"));
         for dir in dirs.filter(|dir| dir.to_string_lossy().ends_with(&suffix)) {
             self.remove_links(&dir)?;
-            entries(&dir).flat_map(|container| entries(&container)).try_for_each(|file| archive(&file))?;
+            for file in entries(&dir).flat_map(|container| entries(&container)) {
+                let _renames = self.renames.lock();
+                self.archive_file(&file)?;
+            }
             ignore_not_found(hostfs::remove_tree(&dir))?;
         }
         Ok(())
@@ -132,7 +134,7 @@ mod tests {
             fs::create_dir_all(logs.path(&pod, "main", 3).parent().unwrap()).unwrap();
             logs.link(&pod, "main", 3, &ContainerId("abcd".into())).unwrap();
         }
-        logs.remove_pod("u2", |_| Ok(())).unwrap();
+        logs.remove_pod("u2").unwrap();
         assert_eq!(logs.dirs().map(|dir| entries(&dir).count()), [1, 1]);
         let link = links.join(format!("web_shop_main-abcd{}.log", "0".repeat(60)));
         assert_eq!(fs::read_link(link).unwrap(), Path::new("/var/log/pods/shop_web_u1/main/3.log"));

@@ -42,12 +42,8 @@ pub(super) async fn serve(
     }
 
     let json = serde_json::json!(plan.search).to_string();
-    let mut opening = Vec::new();
-    for node in &plan.nodes {
-        opening.push(
-            state.tunnels.open(node, session_request::Request::LogSearch(LogSearch { json: json.clone() })),
-        );
-    }
+    let request = session_request::Request::LogSearch(LogSearch { json });
+    let opening: Vec<_> = plan.nodes.iter().map(|node| state.tunnels.open(node, request.clone())).collect();
     let sessions = future::join_all(opening).await;
 
     let mut sources = Vec::new();
