@@ -10,7 +10,6 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use api_typed::log_search::RETENTION;
 use api_typed::object::Object as _;
 use api_typed::observation::ContainerRun;
 use api_typed::pod::container_statuses;
@@ -29,7 +28,7 @@ use crate::{container_log, machine};
 pub(crate) const SECRET_SUFFIX: &str = ".secret";
 /// File with name, labels and creation time of a pod.
 const METADATA: &str = "pod.json";
-/// Empty file of a pod or a namespace. Its time is that of the last line that was removed.
+/// Empty file of a pod. Its time is that of the last line that was removed.
 const REMOVED: &str = "removed";
 /// Maximum number and size of the lines in the explanation of a failed revision.
 const LAST_LINES: u64 = 20;
@@ -174,12 +173,23 @@ impl PodLogs {
         let mut logs = Vec::new();
         let mut empty_pods = Vec::new();
         for namespace in subdirs(&self.archive)? {
-            let (files, pods) = list_namespace(&namespace, bound)?;
+            let mut files = Vec::new();
+            let mut pods = Vec::new();
+            for pod in subdirs(&namespace)? {
+                let before = files.len();
+                for container in subdirs(&pod)? {
+                    for LogFile { path, modified, bytes, .. } in log_files(&container)? {
+                        files.push(ArchivedFile { path, modified, bytes });
+                    }
+                }
+                if files.len() == before && !bound.contains(file_name(&pod)) {
+                    let Some(metadata) = if_exists(fs::metadata(&pod))? else { continue };
+                    pods.push(ArchivedFile { path: pod, modified: modified(&metadata), bytes: 0 });
+                }
+            }
             logs.push(files);
             empty_pods.push(pods);
-            if removed_until(&namespace)?.is_some_and(|time| now.duration_since(time) > RETENTION) {
-                ignore_not_found(fs::remove_file(namespace.join(REMOVED)))?;
-            }
+
             // Error ignored: it fails unless the directory is empty.
             let _ = fs::remove_dir(&namespace);
         }
@@ -195,38 +205,13 @@ impl PodLogs {
 
         // The metadata outlives the logs, so that a search can name the pod whose lines are missing.
         for pod in log_retention::plan(empty_pods, 0, now) {
-            if let Some((namespace, time)) = pod.path.parent().zip(removed_until(&pod.path)?) {
-                mark_removed(namespace, time);
-            }
             ignore_not_found(fs::remove_dir_all(&pod.path))?;
         }
         Ok(())
     }
 }
 
-/// Returns the log files of a namespace, and the directories of its deleted pods that have none.
-fn list_namespace(
-    dir: &Path,
-    bound: &BTreeSet<String>,
-) -> io::Result<(Vec<ArchivedFile>, Vec<ArchivedFile>)> {
-    let mut files = Vec::new();
-    let mut empty_pods = Vec::new();
-    for pod in subdirs(dir)? {
-        let before = files.len();
-        for container in subdirs(&pod)? {
-            for LogFile { path, modified, bytes, .. } in log_files(&container)? {
-                files.push(ArchivedFile { path, modified, bytes });
-            }
-        }
-        if files.len() == before && !bound.contains(file_name(&pod)) {
-            let Some(metadata) = if_exists(fs::metadata(&pod))? else { continue };
-            empty_pods.push(ArchivedFile { path: pod, modified: modified(&metadata), bytes: 0 });
-        }
-    }
-    Ok((files, empty_pods))
-}
-
-/// Returns the time of the last line that was removed from the directory of a pod or a namespace.
+/// Returns the time of the last line that was removed from the directory of a pod.
 pub(crate) fn removed_until(dir: &Path) -> io::Result<Option<Timestamp>> {
     Ok(if_exists(fs::metadata(dir.join(REMOVED)))?.as_ref().map(modified))
 }

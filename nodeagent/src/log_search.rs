@@ -159,7 +159,7 @@ impl Search<'_> {
         for pod in pods.into_values().filter(is_selected) {
             if query.until.is_none_or(|until| pod.creation_timestamp() < until) {
                 let time = removed_until(&self.logs.archive_dir(&pod))?;
-                removed.extend(time.map(|time| (time, format!("pod {}", pod.name()))));
+                removed.extend(time.map(|time| (time, pod.name().to_owned())));
             }
             for dir in self.logs.containers(&pod)? {
                 let name = dir.trim_end_matches(SECRET_SUFFIX);
@@ -181,14 +181,11 @@ impl Search<'_> {
             }
         }
 
-        let of_namespace = removed_until(&self.logs.archive.join(&request.namespace))?;
-        let of_namespace = of_namespace.filter(|time| *time > request.namespace_created);
-        removed.extend(of_namespace.map(|time| (time, "deleted pods".to_owned())));
         removed.retain(|(time, _)| *time >= since);
         if let Some((time, pod)) = removed.iter().max() {
             let others = if removed.len() > 1 { " and other pods" } else { "" };
             self.notify(format!(
-                "lines of {pod}{others} from before {time} were removed, for their age or for disk space"
+                "lines of pod {pod}{others} from before {time} were removed, for their age or for disk space"
             ))?;
         }
         Ok(cursors)
