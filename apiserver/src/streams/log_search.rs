@@ -37,8 +37,8 @@ pub(super) async fn serve(
 ) -> Response<ServerBody> {
     let mut first = Vec::new();
     if plan.exceeds_retention {
-        Record::Notice { message: "logs of ended pods are kept for only 7 days".to_owned() }
-            .write(&mut first);
+        let message = "logs of ended pods are kept for only 7 days".to_owned();
+        Record::Notice { message }.write(&mut first);
     }
 
     let json = serde_json::json!(plan.search).to_string();
@@ -67,12 +67,9 @@ pub(super) async fn serve(
     response
 }
 
-/// State of the merge. `None` after the last record.
-type Merge = Option<Vec<Source>>;
-
-/// Returns the records that can be sent before a node must be awaited again.
-async fn next_chunk(merge: Merge) -> Option<(Vec<u8>, Merge)> {
-    let mut sources = merge?;
+/// Returns the records that can be sent before a node must be awaited again. The sources are `None` after the last one.
+async fn next_chunk(sources: Option<Vec<Source>>) -> Option<(Vec<u8>, Option<Vec<Source>>)> {
+    let mut sources = sources?;
     let mut out = Vec::new();
     loop {
         // The earliest line is known only when each node has sent one, or has ended.
