@@ -268,18 +268,12 @@ impl Selection {
         Ok(Self { labels, job: (kind == "Job").then_some(target), ..Self::default() })
     }
 
-    /// Like [`Self::includes`], for a pod of which only the name is known.
-    pub(super) fn includes_name(&self, pod: &str) -> bool {
+    /// Whether a pod with matching labels is selected. The pods of a CronJob are named `CRONJOB-MINUTES-SUFFIX`, and a
+    /// long name keeps five digits.
+    pub(super) fn includes(&self, pod: &str) -> bool {
         let Some(cron_job) = &self.cron_job else { return true };
-        let rest = pod.strip_prefix(&format!("{cron_job}-"));
-        rest.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
-    }
-
-    /// Whether a pod with matching labels is followed. The Jobs of a CronJob are named `CRONJOB-MINUTES`.
-    fn includes(&self, pod: &Value) -> bool {
-        let Some(cron_job) = &self.cron_job else { return true };
-        let job = pod["metadata"]["labels"][JOB_NAME].as_str().and_then(|job| job.rsplit_once('-'));
-        job.is_some_and(|(name, minutes)| name == cron_job.as_str() && minutes.parse::<u64>().is_ok())
+        let minutes = pod.strip_prefix(&format!("{cron_job}-")).and_then(|rest| rest.get(..5));
+        minutes.is_some_and(|minutes| minutes.bytes().all(|byte| byte.is_ascii_digit()))
     }
 }
 
@@ -319,7 +313,7 @@ impl PodSet<'_> {
     fn update(&mut self, pod: &Value) {
         let session = self.session;
         let selection = self.selection;
-        if !selection.includes(pod) {
+        if !selection.includes(text_at(pod, "/metadata/name")) {
             return;
         }
         let uid = text_at(pod, "/metadata/uid");
@@ -393,8 +387,6 @@ pub(super) fn prefix(pod: &str, container: &str, color: Option<u8>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -406,13 +398,9 @@ mod tests {
     #[test]
     fn cron_job_includes_only_the_pods_of_its_jobs() {
         let selection = Selection { cron_job: Some("mail".to_owned()), ..Selection::default() };
-        for (job, expected) in [("mail-29000000", true), ("mail-eu-29000000", false), ("mail-eu", false)] {
-            assert_eq!(selection.includes_name(&format!("{job}-x7k2p")), expected, "{job}");
-            assert_eq!(
-                selection.includes(&json!({"metadata": {"labels": {JOB_NAME: job}}})),
-                expected,
-                "{job}"
-            );
+        let jobs = [("mail-29000000", true), ("mail-eu-29000000", false), ("mail-2-29000000", false)];
+        for (job, expected) in jobs {
+            assert_eq!(selection.includes(&format!("{job}-x7k2p")), expected, "{job}");
         }
     }
 }

@@ -143,9 +143,7 @@ impl Search {
         while let Some(batch) = records.next_batch().await? {
             for record in batch {
                 match serde_json::from_slice(&record) {
-                    Ok(Record::Line(Line { time, pod, container, text }))
-                        if self.pods.includes_name(&pod) =>
-                    {
+                    Ok(Record::Line(Line { time, pod, container, text })) if self.pods.includes(&pod) => {
                         count += 1;
                         self.pods.last_times.insert((pod.clone(), container.clone()), time);
                         let time = format!("{time:.9}");
