@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use api_typed::log_search::{Line, Record, Tail};
+use api_typed::log_search::{Line, Record};
 use apiserver_core::plan_types::connect_plan::LogSearchPlan;
 use bytes::Bytes;
 use futures::{StreamExt as _, future, stream};
@@ -37,17 +37,13 @@ pub(super) async fn serve(
 ) -> Response<ServerBody> {
     let mut first = Vec::new();
     if plan.exceeds_retention {
-        Record::Notice { message: "logs of ended pods are kept for only 7 days".to_owned() }
-            .write(&mut first);
+        let message = "logs of ended pods are kept for only 7 days".to_owned();
+        Record::Notice { message }.write(&mut first);
     }
 
     let json = serde_json::json!(plan.search).to_string();
-    let mut opening = Vec::new();
-    for node in &plan.nodes {
-        opening.push(
-            state.tunnels.open(node, session_request::Request::LogSearch(LogSearch { json: json.clone() })),
-        );
-    }
+    let request = session_request::Request::LogSearch(LogSearch { json });
+    let opening: Vec<_> = plan.nodes.iter().map(|node| state.tunnels.open(node, request.clone())).collect();
     let sessions = future::join_all(opening).await;
 
     let mut sources = Vec::new();
@@ -61,7 +57,7 @@ pub(super) async fn serve(
         sources.push(source);
     }
 
-    let rest = stream::unfold(Some((sources, Tail::new(&plan.search.query))), next_chunk);
+    let rest = stream::unfold(Some(sources), next_chunk);
     let chunks = stream::iter((!first.is_empty()).then_some(first)).chain(rest);
     let frames = chunks.map(|chunk| Ok::<_, BodyError>(Frame::data(Bytes::from(chunk))));
     let frames = frames.take_until(state.stop.clone().cancelled_owned());
@@ -71,26 +67,23 @@ pub(super) async fn serve(
     response
 }
 
-/// State of the merge. `None` after the last record.
-type Merge = Option<(Vec<Source>, Tail)>;
-
-/// Returns the records that can be sent before a node must be awaited again.
-async fn next_chunk(merge: Merge) -> Option<(Vec<u8>, Merge)> {
-    let (mut sources, mut tail) = merge?;
+/// Returns the records that can be sent before a node must be awaited again. The sources are `None` after the last one.
+async fn next_chunk(sources: Option<Vec<Source>>) -> Option<(Vec<u8>, Option<Vec<Source>>)> {
+    let mut sources = sources?;
     let mut out = Vec::new();
     loop {
         // The earliest line is known only when each node has sent one, or has ended.
         if let Some(index) = sources.iter().position(|it| it.session.is_some() && it.lines.is_empty()) {
             if !out.is_empty() {
-                return Some((out, Some((sources, tail))));
+                return Some((out, Some(sources)));
             }
             if let Err(why) = sources[index].receive(&mut out).await {
                 sources[index].fail(&why, &mut out);
             }
         } else if let Some(line) = pop_earliest(&mut sources) {
-            tail.push(line, &mut out);
+            Record::Line(line).write(&mut out);
         } else {
-            tail.finish().for_each(|record| record.write(&mut out));
+            Record::End.write(&mut out);
             return Some((out, None));
         }
     }

@@ -5,7 +5,6 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use api_typed::app::{APP_LABEL, App};
-use api_typed::log_search::BUILD_LABEL;
 use client::ClientError;
 use client::core::object::ObjectRef;
 use client::params::ListParams;
@@ -15,6 +14,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use registry_core::build::pod::LABEL as BUILD_LABEL;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
@@ -34,7 +34,7 @@ const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pods and containers to follow.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Selection {
     /// Label selector.
     pub labels: String,
@@ -58,8 +58,6 @@ pub struct Selection {
     pub ignores_errors: bool,
     /// Time of the last line that a search has shown, by pod and container.
     pub last_times: BTreeMap<(String, String), Timestamp>,
-    /// After a search: the time after which the other existing containers are shown. It replaces `tail`.
-    pub start: Option<Timestamp>,
 }
 
 enum PodEvent {
@@ -270,18 +268,12 @@ impl Selection {
         Ok(Self { labels, job: (kind == "Job").then_some(target), ..Self::default() })
     }
 
-    /// Like [`Self::includes`], for a pod of which only the name is known.
-    pub(super) fn includes_name(&self, pod: &str) -> bool {
+    /// Whether a pod with matching labels is selected. The pods of a CronJob are named `CRONJOB-MINUTES-SUFFIX`, and a
+    /// long name keeps five digits.
+    pub(super) fn includes(&self, pod: &str) -> bool {
         let Some(cron_job) = &self.cron_job else { return true };
-        let rest = pod.strip_prefix(&format!("{cron_job}-"));
-        rest.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
-    }
-
-    /// Whether a pod with matching labels is followed. The Jobs of a CronJob are named `CRONJOB-MINUTES`.
-    fn includes(&self, pod: &Value) -> bool {
-        let Some(cron_job) = &self.cron_job else { return true };
-        let job = pod["metadata"]["labels"][JOB_NAME].as_str().and_then(|job| job.rsplit_once('-'));
-        job.is_some_and(|(name, minutes)| name == cron_job.as_str() && minutes.parse::<u64>().is_ok())
+        let minutes = pod.strip_prefix(&format!("{cron_job}-")).and_then(|rest| rest.get(..5));
+        minutes.is_some_and(|minutes| minutes.bytes().all(|byte| byte.is_ascii_digit()))
     }
 }
 
@@ -321,7 +313,7 @@ impl PodSet<'_> {
     fn update(&mut self, pod: &Value) {
         let session = self.session;
         let selection = self.selection;
-        if !selection.includes(pod) {
+        if !selection.includes(text_at(pod, "/metadata/name")) {
             return;
         }
         let uid = text_at(pod, "/metadata/uid");
@@ -343,8 +335,7 @@ impl PodSet<'_> {
         for container in names {
             let initial = Instance::of(pod, &container).filter(|_| !self.has_listed);
             let key = (text_at(pod, "/metadata/name").to_owned(), container.clone());
-            let shown = selection.last_times.get(&key).copied().or(selection.start);
-            let follower = match shown.filter(|_| !self.has_listed) {
+            let follower = match selection.last_times.get(&key).copied().filter(|_| !self.has_listed) {
                 Some(time) => Follower::after(initial, time),
                 None => Follower::new(initial, selection.tail),
             };
@@ -396,8 +387,6 @@ pub(super) fn prefix(pod: &str, container: &str, color: Option<u8>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -409,13 +398,9 @@ mod tests {
     #[test]
     fn cron_job_includes_only_the_pods_of_its_jobs() {
         let selection = Selection { cron_job: Some("mail".to_owned()), ..Selection::default() };
-        for (job, expected) in [("mail-29000000", true), ("mail-eu-29000000", false), ("mail-eu", false)] {
-            assert_eq!(selection.includes_name(&format!("{job}-x7k2p")), expected, "{job}");
-            assert_eq!(
-                selection.includes(&json!({"metadata": {"labels": {JOB_NAME: job}}})),
-                expected,
-                "{job}"
-            );
+        let jobs = [("mail-29000000", true), ("mail-eu-29000000", false), ("mail-2-29000000", false)];
+        for (job, expected) in jobs {
+            assert_eq!(selection.includes(&format!("{job}-x7k2p")), expected, "{job}");
         }
     }
 }
