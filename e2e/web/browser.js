@@ -134,6 +134,26 @@ class Tab {
     this.problems.push(...findings);
   }
 
+  /** Records what does not fit the window. Dialogs count too (Dokploy/dokploy#3986). */
+  async checkWidth() {
+    const { page, problems } = this;
+    const boxes = page.locator("html, dialog");
+    const excess = await boxes.evaluateAll((all) => Math.max(...all.map((it) => it.scrollWidth - it.clientWidth)));
+    if (excess > 0) problems.push(`${page.url()} is ${excess} pixels too wide`);
+
+    // Text in a narrow column has one word per line.
+    const squeezed = await page.locator("main :is(p, td, dd, .reason)").evaluateAll((all) =>
+      all.filter((it) => it.innerText.length > 40 && it.offsetWidth > 0 && it.offsetWidth < 120).map((it) => it.innerText),
+    );
+    problems.push(...squeezed.map((text) => `${page.url()} has too little room for: ${text}`));
+  }
+
+  /** Saves NAME.png in the folder ORLOP_TEST_SCREENSHOTS, if that is set. */
+  async screenshot(name) {
+    const folder = process.env.ORLOP_TEST_SCREENSHOTS;
+    if (folder) await this.page.screenshot({ path: `${folder}/${name}.png`, fullPage: !(await this.dialog.count()) });
+  }
+
   /** Presses a button of the dialog, and waits until the dialog has closed. */
   async closeDialog(name) {
     await this.dialog.getByRole("button", { name, exact: true }).click();

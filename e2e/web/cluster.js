@@ -12,8 +12,8 @@ export const settings = JSON.parse(process.argv[2]);
 export const TIMEOUT = 60_000 * (process.env.ORLOP_TIMEOUT_FACTOR ?? 1);
 
 /** Runs a command that must succeed, and returns its `stdout` and `stderr`. Spaces separate its arguments. */
-export function orlop(command, input) {
-  const result = promisify(execFile)(settings.binary, command.split(" "), { maxBuffer: Infinity });
+export function orlop(command, input, options) {
+  const result = promisify(execFile)(settings.binary, command.split(" "), { maxBuffer: Infinity, ...options });
   result.child.stdin.end(input);
   return result;
 }
@@ -25,6 +25,7 @@ export const rolledOut = (name) => orlop(`rollout status deployment ${name} --ti
 /** Starts a command that runs until the test ends, and waits for its `firstLine`. */
 export async function start(command) {
   const child = spawn(settings.binary, command.split(" "), { stdio: ["pipe", "pipe", "inherit"] });
+  process.on("exit", () => child.kill());
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
   const nextLine = async () => (await lines.next()).value ?? assert.fail(`orlop ${command} has exited`);
   return { child, nextLine, firstLine: await nextLine() };

@@ -28,23 +28,10 @@ const VIEWS = [
   [`${OBJECT}/charts?range=10m`, "Memory"],
 ];
 
-/** Dialogs count too (Dokploy/dokploy#3986). */
-async function checkWidth({ page, problems }) {
-  const boxes = page.locator("html, dialog");
-  const excess = await boxes.evaluateAll((all) => Math.max(...all.map((it) => it.scrollWidth - it.clientWidth)));
-  if (excess > 0) problems.push(`${page.url()} is ${excess} pixels too wide`);
-
-  // Text in a narrow column has one word per line.
-  const squeezed = await page.locator("main :is(p, td, dd, .reason)").evaluateAll((all) =>
-    all.filter((it) => it.innerText.length > 40 && it.offsetWidth > 0 && it.offsetWidth < 120).map((it) => it.innerText),
-  );
-  problems.push(...squeezed.map((text) => `${page.url()} has too little room for: ${text}`));
-}
-
 async function checkViews(tab) {
   for (const [path, ...texts] of VIEWS) {
     await tab.visit(path, ...texts);
-    await checkWidth(tab);
+    await tab.checkWidth();
   }
   for (const [button, text] of [
     ["Scale", "Equivalent command"],
@@ -53,7 +40,7 @@ async function checkViews(tab) {
     await tab.role("button", button).click();
     await shows(tab.dialog, text);
     await tab.checkAccessibility();
-    await checkWidth(tab);
+    await tab.checkWidth();
     await tab.page.keyboard.press("Escape");
     await gone(tab.dialog);
   }
