@@ -11,7 +11,7 @@ use e2e::harness::{self, Test, Threads};
 use e2e::{binary, netns};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use preconditions::{CHROMIUM, NODE, PLAYWRIGHT, programs};
+use preconditions::{BUSYBOX, CHROMIUM, NODE, PLAYWRIGHT, programs};
 use serde_json::{Value, json};
 
 /// Folder of the scripts.
@@ -46,7 +46,11 @@ fn tests(folder: &str) -> Result<Vec<Test>> {
     scripts.sort();
     let test = |script: PathBuf| {
         let name = script.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        harness::test(&name, &[NODE, CHROMIUM, PLAYWRIGHT], move || run(&script))
+        let needs: &[_] = match folder {
+            "long" => &[NODE, CHROMIUM, PLAYWRIGHT, BUSYBOX],
+            _ => &[NODE, CHROMIUM, PLAYWRIGHT],
+        };
+        harness::test(&name, needs, move || run(&script))
     };
     Ok(scripts.into_iter().map(test).collect())
 }

@@ -75,7 +75,7 @@ const STAGES: &[Stage] = &[
         ],
         run: trials,
     },
-    Stage { name: "web", needs: &[CONTAINERS, &[CHROMIUM, GO, NODE]], run: web },
+    Stage { name: "web", needs: &[CONTAINERS, &[BUSYBOX, CHROMIUM, GO, NODE]], run: web },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "build-stats", needs: &[], run: || no_violations(build_stats::run(&[])?) },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
