@@ -182,8 +182,7 @@ impl Stored {
                 secrets.insert(name.clone(), BTreeMap::from_iter(data));
             }
 
-            let now = jiff::Timestamp::now().to_string();
-            variables.revision(app, &running, &secrets, &key.0, changes, &now).map_err(refusal)
+            variables.revision(app, &running, &secrets, &key.0, changes).map_err(refusal)
         })
     }
 }
