@@ -4,12 +4,14 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use api_typed::app::App;
 use clap::{Args, Subcommand};
 use compose_core::{Changes, check_changes};
 use compose_model::MAX_FILE_SIZE;
 use images::command_error;
-use kubectl::client_config::GlobalArgs;
+use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::help::examples;
+use kubectl::rollout::variables::Stored;
 use kubectl::{RunningCommand, report};
 
 use crate::draft::{Deployment, Draft, Review};
@@ -36,6 +38,12 @@ pub struct EnvArgs {
     /// Name of the project, which is that of its App and its namespace. Default: that of the current directory
     #[arg(short = 'p', long = "project-name", value_name = "NAME", global = true)]
     project: Option<String>,
+    /// Only store a change for the next `orlop deploy`. Needed for variables in commands, images or ports
+    #[arg(long, global = true)]
+    stage: bool,
+    /// Ask for no confirmation, also if a service loses data
+    #[arg(short, long, global = true)]
+    yes: bool,
     #[command(subcommand)]
     command: EnvCommand,
     #[command(flatten)]
@@ -59,27 +67,13 @@ enum EnvCommand {
         /// Set all variables of a file with the syntax of .env
         #[arg(long, value_name = "FILE")]
         from_file: Option<PathBuf>,
-        #[command(flatten)]
-        how: ChangeArgs,
     },
     /// Remove variables, and roll the change out
     Unset {
         /// Names of the variables
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
-        #[command(flatten)]
-        how: ChangeArgs,
     },
-}
-
-#[derive(Args, Debug)]
-struct ChangeArgs {
-    /// Only store the change for the next `orlop deploy`. Needed for variables in commands, images or ports
-    #[arg(long)]
-    stage: bool,
-    /// Ask for no confirmation, also if a service loses data
-    #[arg(short, long)]
-    yes: bool,
 }
 
 /// Runs `orlop env`.
@@ -89,34 +83,27 @@ pub fn run(arguments: &EnvArgs) -> RunningCommand<'_> {
 
 async fn execute(arguments: &EnvArgs) -> Result<()> {
     let project = ProjectArgs { name: arguments.project.clone(), ..ProjectArgs::default() };
-    let (changes, verb) = match &arguments.command {
-        EnvCommand::List { .. } => (Changes::new(), "list"),
-        EnvCommand::Set { variables, from_file, .. } => {
+    let (session, name) = project.open(&arguments.connection).await?;
+    let (changes, verb): (Changes, _) = match &arguments.command {
+        EnvCommand::List { show_values } => return list(&session, &name, *show_values).await,
+        EnvCommand::Set { variables, from_file } => {
             (values(&project, variables, from_file.as_deref())?, "set")
         }
-        EnvCommand::Unset { names, .. } => (names.iter().map(|name| (name.clone(), None)).collect(), "unset"),
+        EnvCommand::Unset { names } => (names.iter().map(|name| (name.clone(), None)).collect(), "unset"),
     };
     check_changes(&changes)?;
 
     let mut flags = RolloutArgs::defaults()?;
     flags.wait = Wait::Ready;
     flags.message = Some(format!("orlop env {verb} {}", Vec::from_iter(changes.keys().cloned()).join(" ")));
-    if let EnvCommand::Set { how, .. } | EnvCommand::Unset { how, .. } = &arguments.command {
-        flags.consent.yes = how.yes;
-    }
+    flags.consent.yes = arguments.yes;
 
     let watcher = Watcher::disabled();
     let confirmed = RefCell::default();
-    let (session, name) = project.open(&arguments.connection).await?;
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
     deployment.review =
         Some(Review { cluster: session.cluster(), origin_change: None, confirmed: &confirmed });
-    match &arguments.command {
-        EnvCommand::List { show_values } => list(&deployment, *show_values).await,
-        EnvCommand::Set { how, .. } | EnvCommand::Unset { how, .. } => {
-            change(deployment, &changes, how.stage).await
-        }
-    }
+    change(deployment, &changes, arguments.stage).await
 }
 
 /// Returns the values of `env set`.
@@ -152,11 +139,11 @@ fn values(project: &ProjectArgs, words: &[String], file: Option<&Path>) -> Resul
     Ok(changes)
 }
 
-async fn list(deployment: &Deployment<'_>, show_values: bool) -> Result<()> {
-    let target = &deployment.target;
-    let all = variables::read(target, deployment.state.app.as_ref()).await?.list();
+async fn list(session: &CliSession, name: &str, show_values: bool) -> Result<()> {
+    let app = session.client.get_opt::<App>(Some(&session.namespace), name).await?;
+    let all = Stored::read(&session.client, &session.namespace, name, app.as_ref()).await?.list();
     let Some(width) = all.iter().map(|it| it.name.len().max(4)).max() else {
-        report!("The cluster has no variables for {}", target.argument());
+        report!("The cluster has no variables for app/{name} in the namespace {}", session.namespace);
         return Ok(());
     };
 
@@ -214,11 +201,12 @@ mod tests {
         let path = directory.path().join("env");
         std::fs::write(&path, "A=1\nB='$x'\nCOMPOSE_FILE=a.yaml").unwrap();
         let line = format!("set A=$y=z --stage -p shop --from-file {}", path.display());
-        let EnvCommand::Set { variables, from_file, how } = parse::<EnvArgs>(&line).command else { panic!() };
+        let arguments = parse::<EnvArgs>(&line);
+        let EnvCommand::Set { variables, from_file } = arguments.command else { panic!() };
 
         let changes = values(&ProjectArgs::default(), &variables, from_file.as_deref()).unwrap();
         assert_eq!(serde_json::json!(changes), serde_json::json!({"A": "$y=z", "B": "$x"}));
-        assert!(how.stage);
+        assert!(arguments.stage);
         assert!(matches!(
             parse::<EnvArgs>("list --show-values").command,
             EnvCommand::List { show_values: true }

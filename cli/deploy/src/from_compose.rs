@@ -30,7 +30,6 @@ use crate::cluster::{self, State, Target, unless_forbidden};
 use crate::draft::{Deployment, Draft, Images};
 use crate::output::progress;
 use crate::project::{Disk, own_directory, print_warnings, read_limited};
-use crate::source::dockerfile::ServiceArgs;
 use crate::watch::{Root, Watcher};
 use crate::{access, review, variables};
 
@@ -156,28 +155,13 @@ fn upload_step(namespace: &str, path: &Path) -> Step {
     Step::new(Action::Upload, Object::new("Image", namespace, &path), format!("upload {path}"))
 }
 
-/// Returns the project for a directory with only a Dockerfile.
-pub async fn dockerfile_project(
-    deployment: &mut Deployment<'_>,
-    service: &ServiceArgs,
-    options: compose_model::Options,
-) -> Result<Project> {
-    let watcher = deployment.watcher;
-    let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
-    let name = deployment.target.name.clone();
-    let ports = deployment.record.ports.clone();
-    variables::load(deployment, options, &|options| service.project(&name, &ports, options, &Disk(&track)))
-        .await
-}
-
 /// Returns a Compose project, and sets the directory of the deployment.
 pub async fn compose_project(
     deployment: &mut Deployment<'_>,
     options: &compose_model::Options,
 ) -> Result<Project> {
-    let watcher = deployment.watcher;
-    let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
-    let load = |options: &compose_model::Options| anyhow::Ok(compose_model::load(options, &Disk(&track))?);
+    let load =
+        |options: &compose_model::Options, disk: &Disk<'_>| anyhow::Ok(compose_model::load(options, disk)?);
     let project = variables::load(deployment, options.clone(), &load).await?;
     deployment.directory = own_directory(&project, options);
     Ok(project)

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use api_typed::app::{App, Provenance};
+use compose_model::Options;
 use explain_types::shell::quote;
 use images::command_error;
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -17,7 +18,7 @@ use crate::draft::{Deployment, Review};
 use crate::flags::{RolloutArgs, Wait};
 use crate::origin::Origin;
 use crate::output::{print_result, progress};
-use crate::project::FIELD_MANAGER;
+use crate::project::{Disk, FIELD_MANAGER};
 use crate::record::{self, Record};
 use crate::source::{Content, Selection};
 use crate::watch::Watcher;
@@ -113,8 +114,8 @@ impl Command<'_> {
         let flags = self.flags;
         self.watcher.begin_deployment();
         let source = self.selection.load(&self.watcher)?;
-        let session = self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await;
-        let session = session.inspect_err(|_| source.content.report_mistake())?;
+        let session =
+            self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await?;
         if !session.namespace_given {
             self.selection.project.check_namespace(&source.namespace)?;
         }
@@ -122,7 +123,7 @@ impl Command<'_> {
         let target = Target { client: session.client.clone(), name: source.name, namespace };
 
         // Read the current state, and apply the flags to its record.
-        let state = target.state().await.inspect_err(|_| source.content.report_mistake())?;
+        let state = target.state().await?;
         if flags.ttl.is_some() {
             // A namespace from the project's name is usually production, also before its first deployment.
             let is_allowed = session.namespace_given && (state.is_preview || !state.has_namespace);
@@ -156,7 +157,10 @@ impl Command<'_> {
                 from_compose::draft(&mut deployment, &project, None).await?
             }
             Content::Dockerfile(options) => {
-                let project = from_compose::dockerfile_project(&mut deployment, service, *options).await?;
+                let name = deployment.target.name.clone();
+                let ports = deployment.record.ports.clone();
+                let load = |options: &Options, disk: &Disk<'_>| service.project(&name, &ports, options, disk);
+                let project = variables::load(&mut deployment, *options, &load).await?;
                 self.begin_review(&mut deployment, session, source.origin);
                 from_compose::draft(&mut deployment, &project, None).await?
             }

@@ -110,19 +110,6 @@ fn common_namespace(documents: &[Document]) -> Option<String> {
     (is_own && named.all(|other| other == first)).then(|| first.to_owned())
 }
 
-// === impl Content ===
-
-impl Content {
-    /// Reports a mistake in a Compose project, for when the cluster cannot be reached.
-    pub fn report_mistake(&self) {
-        if let Self::Compose(options) = self
-            && let Err(error) = compose_model::load(options, &Disk(&|_| ()))
-        {
-            report!("warning: without the variables of the cluster, the project is invalid: {error}");
-        }
-    }
-}
-
 // === impl Selection ===
 
 impl Selection<'_> {
@@ -214,13 +201,8 @@ impl Selection<'_> {
 
         let name = object_name(&compose_model::project_name(options, &disk)?);
         let content = Content::Compose(Box::new(options.clone()));
-        Ok(Source {
-            namespace: name.clone(),
-            name,
-            content,
-            directory: String::new(),
-            origin: Origin::default(),
-        })
+        let origin = Origin::default();
+        Ok(Source { namespace: name.clone(), name, content, directory: String::new(), origin })
     }
 }
 

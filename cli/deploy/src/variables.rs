@@ -1,6 +1,7 @@
 //! Loads a project with the variables that the cluster has for it, and writes those that are in no revision.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use api_typed::app::App;
@@ -15,6 +16,7 @@ use kubectl::rollout::variables::{Stored, staging_name};
 use crate::cluster::{self, Target};
 use crate::draft::Deployment;
 use crate::project::{Disk, print_warnings};
+use crate::watch::Root;
 
 /// Reads the variables of an App.
 pub async fn read(target: &Target, app: Option<&App>) -> Result<Stored> {
@@ -25,9 +27,11 @@ pub async fn read(target: &Target, app: Option<&App>) -> Result<Stored> {
 pub async fn load(
     deployment: &mut Deployment<'_>,
     mut options: Options,
-    load: &dyn Fn(&Options) -> Result<Project>,
+    load: &dyn Fn(&Options, &Disk<'_>) -> Result<Project>,
 ) -> Result<Project> {
-    let Deployment { target, state, record, flags, .. } = deployment;
+    let Deployment { target, state, record, flags, watcher, .. } = deployment;
+    let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
+    let disk = Disk(&track);
     let stored = read(target, state.app.as_ref()).await?;
     options.overrides = stored.next();
     state.running_variables = stored.running;
@@ -45,14 +49,14 @@ pub async fn load(
     let generator =
         Generator { options: &app, key: &state.hash_key, earlier: &running.generated, domain: &domain };
     options.fallbacks = generator.values(&names, &Project::default());
-    let mut project = load(&options)?;
+    let mut project = load(&options, &disk)?;
 
     // The hosts depend on the routes, which are known only now.
     if !names.is_empty() {
         project.routes = generator.routes(&project, &options.fallbacks);
         options.fallbacks = generator.values(&names, &project);
         let routes = project.routes;
-        project = load(&options)?;
+        project = load(&options, &disk)?;
         generator.add_routes(&mut project, routes);
     }
 

@@ -8,14 +8,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::Client;
 use compose_core::{Changes, HashedSecret, VARIABLES_KEY, VariableError, Variables, with_changes};
-use futures::future::BoxFuture;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Secret;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::app::current::running_spec;
+use super::app::current::{current, running_spec};
 use crate::error::{Error, Result, message};
 
 /// Entry of the Secret [`key_name`].
@@ -74,39 +73,32 @@ impl Stored {
     ///
     /// # Errors
     /// If a Secret cannot be read or decoded.
-    pub fn read<'a>(
-        client: &'a Client,
-        namespace: &'a str,
-        name: &'a str,
-        app: Option<&'a App>,
-    ) -> BoxFuture<'a, Result<Self>> {
-        Box::pin(async move {
-            let mut stored = Self::default();
-            if let Some(secret) = client.get_opt::<Secret>(Some(namespace), &staging_name(name)).await? {
-                stored.has_staging = true;
-                stored.set.extend(decode::<BTreeMap<String, String>>(&secret, LAST)?.into_iter().flatten());
-                for key in secret.data.iter().flat_map(BTreeMap::keys) {
-                    let Some(variable) = key.strip_prefix(STAGED) else { continue };
-                    stored.staged.insert(variable.to_owned(), decode(&secret, key)?);
-                }
+    pub async fn read(client: &Client, namespace: &str, name: &str, app: Option<&App>) -> Result<Self> {
+        let mut stored = Self::default();
+        if let Some(secret) = client.get_opt::<Secret>(Some(namespace), &staging_name(name)).await? {
+            stored.has_staging = true;
+            stored.set.extend(decode::<BTreeMap<String, String>>(&secret, LAST)?.into_iter().flatten());
+            for key in secret.data.iter().flat_map(BTreeMap::keys) {
+                let Some(variable) = key.strip_prefix(STAGED) else { continue };
+                stored.staged.insert(variable.to_owned(), decode(&secret, key)?);
             }
+        }
 
-            // The copy also stands in for the Secret of a revision that someone has deleted.
-            let Some(app) = app else { return Ok(stored) };
-            let running = running_spec(client, app).await?;
-            match Variables::secret_name(running.as_ref().unwrap_or(&app.spec)) {
-                Some(name) => {
-                    if let Some(secret) = client.get_opt::<Secret>(Some(namespace), name).await? {
-                        stored.running = decode(&secret, VARIABLES_KEY)?;
-                    }
+        // The copy also stands in for the Secret of a revision that someone has deleted.
+        let Some(app) = app else { return Ok(stored) };
+        let running = running_spec(client, app).await?;
+        match Variables::secret_name(running.as_ref().unwrap_or(&app.spec)) {
+            Some(name) => {
+                if let Some(secret) = client.get_opt::<Secret>(Some(namespace), name).await? {
+                    stored.running = decode(&secret, VARIABLES_KEY)?;
                 }
-                None => stored.set.clear(),
             }
-            if let Some(running) = &stored.running {
-                stored.set.clone_from(&running.set);
-            }
-            Ok(stored)
-        })
+            None => stored.set.clear(),
+        }
+        if let Some(running) = &stored.running {
+            stored.set.clone_from(&running.set);
+        }
+        Ok(stored)
     }
 
     /// Returns the variables that the next deployment gets.
@@ -157,33 +149,23 @@ impl Stored {
     ///
     /// # Errors
     /// If a request fails, or the changes need the files of the project.
-    pub fn revision<'a>(
-        &'a self,
-        client: &'a Client,
-        app: &'a App,
-        changes: &'a Changes,
-    ) -> BoxFuture<'a, Result<(AppSpec, Vec<HashedSecret>)>> {
-        Box::pin(async move {
-            let refusal = |error: VariableError| Error::Message(error.to_string());
-            let running = running_spec(client, app).await?;
-            let key = client.get_opt::<Secret>(Some(app.namespace()), &key_name(app.name())).await?;
-            let key = key.and_then(|secret| secret.data?.remove(KEY_ENTRY));
-            let (Some(variables), Some(running), Some(key)) = (&self.running, running, key) else {
-                let reason = "the revision that runs has no record of how its services use variables";
-                return Err(refusal(VariableError::NeedsDeployment(reason.to_owned())));
-            };
+    pub async fn revision(
+        &self,
+        client: &Client,
+        app: &App,
+        changes: &Changes,
+    ) -> Result<(AppSpec, Vec<HashedSecret>)> {
+        let refusal = |error: VariableError| Error::Message(error.to_string());
+        let running = running_spec(client, app).await?;
+        let key = client.get_opt::<Secret>(Some(app.namespace()), &key_name(app.name())).await?;
+        let key = key.and_then(|secret| secret.data?.remove(KEY_ENTRY));
+        let (Some(variables), Some(running), Some(key)) = (&self.running, running, key) else {
+            let reason = "the revision that runs has no record of how its services use variables";
+            return Err(refusal(VariableError::NeedsDeployment(reason.to_owned())));
+        };
 
-            let mut secrets = BTreeMap::new();
-            for name in &running.secrets {
-                let Some(secret) = client.get_opt::<Secret>(Some(app.namespace()), name).await? else {
-                    continue;
-                };
-                let data = secret.data.into_iter().flatten().map(|(key, value)| (key, value.0));
-                secrets.insert(name.clone(), BTreeMap::from_iter(data));
-            }
-
-            variables.revision(app, &running, &secrets, &key.0, changes).map_err(refusal)
-        })
+        let secrets = current(client, app.namespace(), None, &running, &[]).await?.secrets;
+        variables.revision(app, &running, &secrets, &key.0, changes).map_err(refusal)
     }
 }
 

@@ -1,6 +1,5 @@
 //! The settings of the service of `compose run`: those in the project's files, or else those that are deployed.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -19,7 +18,7 @@ use crate::compose::deployed::{Deployed, service_and_command, template_of};
 use crate::draft::Deployment;
 use crate::flags::RolloutArgs;
 use crate::project::{Disk, ProjectArgs, own_directory};
-use crate::watch::{Root, Watcher};
+use crate::watch::Watcher;
 use crate::{from_compose, variables};
 
 /// Time to wait until a new namespace has its ServiceAccount.
@@ -53,7 +52,8 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
     flags.consent.yes = arguments.yes;
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
     let loaded =
-        variables::load(&mut deployment, options.clone(), &|it| load(it.clone(), service, &watcher)).await?;
+        variables::load(&mut deployment, options.clone(), &|it, disk| load(it.clone(), service, disk))
+            .await?;
     deployment.directory = own_directory(&loaded, &options);
     check_deployed(arguments, &loaded, deployment.state.app.as_ref())?;
 
@@ -76,12 +76,11 @@ pub async fn read(arguments: &RunArgs, project: &ProjectArgs, connection: &Globa
 }
 
 /// Loads the active services, and `service` also if none of its profiles is active.
-fn load(options: Options, service: &str, watcher: &Watcher) -> Result<Project> {
-    let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
-    let mut project = compose_model::load(&options, &Disk(&track))?;
+fn load(options: Options, service: &str, disk: &Disk<'_>) -> Result<Project> {
+    let mut project = compose_model::load(&options, disk)?;
     if !project.services.contains_key(service) {
         let services = project.services.keys().cloned().chain([service.to_owned()]).collect();
-        project = compose_model::load(&Options { services, ..options }, &Disk(&track))?;
+        project = compose_model::load(&Options { services, ..options }, disk)?;
     }
     Ok(project)
 }
@@ -122,7 +121,7 @@ services:
     fn project(service: &str) -> Result<Project> {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("compose.yaml"), COMPOSE).unwrap();
-        load(ProjectArgs::default().options(Some(directory.path())).unwrap(), service, &Watcher::disabled())
+        load(ProjectArgs::default().options(Some(directory.path())).unwrap(), service, &Disk(&|_| ()))
     }
 
     #[test]
