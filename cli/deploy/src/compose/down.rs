@@ -94,7 +94,11 @@ pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &Globa
 
     match &app {
         Some(app) => {
-            crate::variables::store_copy(&target).await.map_err(command_error)?;
+            // Each deployment has made this copy. The user may lack the permission for Secrets.
+            if let Err(error) = crate::variables::store_copy(&target).await {
+                report!("warning: the next deployment may get earlier variables: {error:#}");
+            }
+
             delete(&session, app, Propagation::Foreground).await?;
             wait_for_app(&session, arguments, app).await?;
             report!("app/{name} deleted");
