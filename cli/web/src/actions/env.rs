@@ -65,14 +65,13 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let mut next = None;
     if !stage {
         let (spec, secrets) = stored.revision(client, &app, &changes).await?;
-        for secret in secrets {
+        for secret in &secrets {
             if client.get_opt::<Secret>(Some(namespace), &secret.name).await?.is_none() {
                 writes.push(write_secret(namespace, secret.to_object(), false));
             }
         }
 
-        next = Some(spec.clone());
-        let change = Change::between(Some(&app), spec);
+        let change = Change::between(Some(&app), spec.clone());
         let mut annotations = app.metadata.annotations.clone().unwrap_or_default();
         annotations.insert(CHANGE_CAUSE.to_owned(), format!("{cause} by {}", stream.session.user));
         let body = json!([
@@ -80,6 +79,7 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
             {"op": "add", "path": "/spec", "value": change.spec().unwrap_or(&app.spec)},
         ]);
         writes.push(patch(&found, None, PatchType::Json, body));
+        next = Some((spec, secrets));
     }
 
     let staging = stored.staging(app.name(), &changes, stage);
@@ -87,7 +87,9 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let flag = if stage { " --stage" } else { "" };
     let prepared = Prepared::new(format!("{cause}{flag} -p {} -n {namespace}", app.name()), writes);
     match next {
-        Some(next) => super::release::with_plan(&stream.session, &app, next, prepared).await,
+        Some((spec, secrets)) => {
+            super::release::with_plan(&stream.session, &app, spec, &secrets, prepared).await
+        }
         None => Ok(prepared),
     }
 }

@@ -2,16 +2,23 @@
 
 use api_typed::app::{App, AppSpec};
 use api_typed::object::Object as _;
-use compose_core::Change;
+use compose_core::{Change, HashedSecret};
 use explain_types::Risk;
 use kubectl::error::Result;
 
 use super::Prepared;
 use crate::session::Session;
 
-/// Adds what the revision `next` changes, interrupts and loses.
-pub async fn with_plan(session: &Session, app: &App, next: AppSpec, prepared: Prepared) -> Result<Prepared> {
-    let current = kubectl::rollout::current(&session.client, app.namespace(), Some(app), &next, &[]).await?;
+/// Adds what the revision `next` changes, interrupts and loses. Its Secrets `added` may not exist yet.
+pub async fn with_plan(
+    session: &Session,
+    app: &App,
+    next: AppSpec,
+    added: &[HashedSecret],
+    prepared: Prepared,
+) -> Result<Prepared> {
+    let current =
+        kubectl::rollout::current(&session.client, app.namespace(), Some(app), &next, added).await?;
     let mut summary = compose_core::summary(&current, &next);
 
     let mut plan =

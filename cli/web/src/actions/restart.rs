@@ -54,5 +54,5 @@ async fn prepare_app(stream: &Stream, found: &ResourceInfo) -> Result<Prepared> 
     ]);
     let command = format!("orlop compose -p {} -n {} {verb}", app.name(), app.namespace());
     let prepared = Prepared::new(command, [patch(found, None, PatchType::Json, body)]);
-    release::with_plan(&stream.session, &app, spec, prepared).await
+    release::with_plan(&stream.session, &app, spec, &[], prepared).await
 }

@@ -61,7 +61,7 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
         Some(operation) if id_of(&found).is::<App>() => {
             let app: App = decode(&found.value)?;
             let next = decode(&operation["value"])?;
-            release::with_plan(&stream.session, &app, next, prepared).await
+            release::with_plan(&stream.session, &app, next, &[], prepared).await
         }
         _ => Ok(prepared),
     }
