@@ -55,9 +55,7 @@ pub async fn load(
     if !names.is_empty() {
         project.routes = generator.routes(&project, &options.fallbacks);
         options.fallbacks = generator.values(&names, &project);
-        let routes = project.routes;
-        project = load(&options, &disk)?;
-        generator.add_routes(&mut project, routes);
+        project = Project { routes: project.routes, ..load(&options, &disk)? };
     }
 
     print_warnings(&project.warnings);

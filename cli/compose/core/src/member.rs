@@ -59,10 +59,7 @@ pub(crate) fn members<'a>(
         let name = &member.service.name;
         member.hosts.sort();
         member.hosts.dedup();
-        // Services can share a host whose routes have different paths.
-        let has_route =
-            |host: &String| project.routes.iter().any(|it| it.host == *host && it.service == *name);
-        for host in member.hosts.iter().filter(|host| !has_route(host)) {
+        for host in &member.hosts {
             if let Some(other) = owners.insert(host.clone(), name) {
                 cx.refuse(&key.at("host"), format!("{other} has the host {host} too; remove one of them"));
             }
