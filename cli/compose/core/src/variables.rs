@@ -49,7 +49,9 @@ pub enum VariableError {
     #[error("the value of {0} has a NUL character or more than 128 KiB; use `secrets` for files")]
     InvalidValue(String),
     /// The change needs the files of the project.
-    #[error("{0}; stage the change (--stage), and then run `orlop deploy` in the project's folder")]
+    #[error(
+        "{0}; run `orlop env` with --stage for this change, and then run `orlop deploy` in the project's folder"
+    )]
     NeedsDeployment(String),
     /// A template requires a variable that would have no value.
     #[error(transparent)]

@@ -37,7 +37,7 @@ const YamlForm = ({ params, set }) => html`
 `;
 
 /** A `value` of null removes the variable. */
-const VariableForm = ({ params: { variable, value, stage }, set }) => html`
+const VariableForm = ({ params: { variable, value }, set }) => html`
   <label class="row">
     <span>Name</span>
     <input autofocus=${!variable} value=${variable} onInput=${(event) => set({ variable: event.target.value })} />
@@ -53,10 +53,6 @@ const VariableForm = ({ params: { variable, value, stage }, set }) => html`
       onInput=${(event) => set({ value: event.target.value })}
     />
   `}
-  <label class="row">
-    <input type="checkbox" checked=${!!stage} onChange=${(event) => set({ stage: event.target.checked })} />
-    Only store it for the next deployment (--stage)
-  </label>
 `;
 
 const DRAIN_FLAGS = {

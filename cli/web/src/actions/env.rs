@@ -1,4 +1,4 @@
-//! Action that sets the `variable` of an App to `value`, or removes it if that is null. `stage` defers the change.
+//! Action that sets the `variable` of an App to `value`, or removes it if that is null.
 
 use api_typed::app::{App, CHANGE_CAUSE};
 use api_typed::object::Object as _;
@@ -57,39 +57,29 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let changes = Changes::from([(variable.to_owned(), value.map(str::to_owned))]);
     check_changes(&changes).or_else(|error| message(error.to_string()))?;
 
-    let stage = stream.params["stage"] == true;
     let verb = if value.is_some() { "set" } else { "unset" };
     let cause = format!("orlop env {verb} {variable}");
     let stored = Stored::read(client, namespace, app.name(), Some(&app)).await?;
+    let (spec, secrets) = stored.revision(client, &app, &changes).await?;
+
     let mut writes = Vec::new();
-    let mut next = None;
-    if !stage {
-        let (spec, secrets) = stored.revision(client, &app, &changes).await?;
-        for secret in &secrets {
-            if client.get_opt::<Secret>(Some(namespace), &secret.name).await?.is_none() {
-                writes.push(write_secret(namespace, secret.to_object(), false));
-            }
+    for secret in &secrets {
+        if client.get_opt::<Secret>(Some(namespace), &secret.name).await?.is_none() {
+            writes.push(write_secret(namespace, secret.to_object(), false));
         }
-
-        let change = Change::between(Some(&app), spec.clone());
-        let mut annotations = app.metadata.annotations.clone().unwrap_or_default();
-        annotations.insert(CHANGE_CAUSE.to_owned(), format!("{cause} by {}", stream.session.user));
-        let body = json!([
-            {"op": "add", "path": "/metadata/annotations", "value": annotations},
-            {"op": "add", "path": "/spec", "value": change.spec().unwrap_or(&app.spec)},
-        ]);
-        writes.push(patch(&found, None, PatchType::Json, body));
-        next = Some((spec, secrets));
     }
 
-    let staging = stored.staging(app.name(), &changes, stage);
+    let change = Change::between(Some(&app), spec.clone());
+    let mut annotations = app.metadata.annotations.clone().unwrap_or_default();
+    annotations.insert(CHANGE_CAUSE.to_owned(), format!("{cause} by {}", stream.session.user));
+    let body = json!([
+        {"op": "add", "path": "/metadata/annotations", "value": annotations},
+        {"op": "add", "path": "/spec", "value": change.spec().unwrap_or(&app.spec)},
+    ]);
+    writes.push(patch(&found, None, PatchType::Json, body));
+
+    let staging = stored.staging(app.name(), &changes, false);
     writes.extend(staging.map(|secret| write_secret(namespace, secret, stored.has_staging)));
-    let flag = if stage { " --stage" } else { "" };
-    let prepared = Prepared::new(format!("{cause}{flag} -p {} -n {namespace}", app.name()), writes);
-    match next {
-        Some((spec, secrets)) => {
-            super::release::with_plan(&stream.session, &app, spec, &secrets, prepared).await
-        }
-        None => Ok(prepared),
-    }
+    let prepared = Prepared::new(format!("{cause} -p {} -n {namespace}", app.name()), writes);
+    super::release::with_plan(&stream.session, &app, spec, &secrets, prepared).await
 }
