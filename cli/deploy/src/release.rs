@@ -14,7 +14,7 @@ use kubectl::report;
 use kubectl::signals::Signals;
 
 use crate::cluster::Target;
-use crate::draft::{Deployment, Review};
+use crate::draft::{Deployment, Draft, Review};
 use crate::flags::{RolloutArgs, Wait};
 use crate::origin::Origin;
 use crate::output::{print_result, progress};
@@ -139,7 +139,6 @@ impl Command<'_> {
             report!("warning: {warning}");
         }
 
-        // Translate the source into the spec of an App.
         let mut deployment = Deployment {
             target,
             state,
@@ -150,25 +149,7 @@ impl Command<'_> {
             flags,
             watcher: &self.watcher,
         };
-        let draft = match source.content {
-            Content::Compose(options) => {
-                let project = from_compose::compose_project(&mut deployment, &options).await?;
-                self.begin_review(&mut deployment, session, Origin::of_project(&project, &options));
-                from_compose::draft(&mut deployment, &project, None).await?
-            }
-            Content::Dockerfile(options) => {
-                let name = deployment.target.name.clone();
-                let ports = deployment.record.ports.clone();
-                let load = |options: &Options, disk: &Disk<'_>| service.project(&name, &ports, options, disk);
-                let project = variables::load(&mut deployment, *options, &load).await?;
-                self.begin_review(&mut deployment, session, source.origin);
-                from_compose::draft(&mut deployment, &project, None).await?
-            }
-            Content::Manifests(documents, context) => {
-                self.begin_review(&mut deployment, session, source.origin);
-                from_manifests::draft(&mut deployment, session, documents, context).await?
-            }
-        };
+        let draft = self.draft(&mut deployment, session, source.content, source.origin).await?;
 
         if flags.dry_run {
             let (change, mut plan) = review::compare(&deployment, &draft).await?;
@@ -193,6 +174,36 @@ impl Command<'_> {
         record::store_copy(&deployment.target, Some(&deployment.record)).await;
         backup_hint::print(&deployment.target.client, deployment.state.app.as_ref(), &app, flags).await;
         Ok(Some((deployment.target, app)))
+    }
+
+    /// Translates the source into the spec of an App.
+    async fn draft<'a>(
+        &'a self,
+        deployment: &mut Deployment<'a>,
+        session: &CliSession,
+        content: Content,
+        origin: Origin,
+    ) -> Result<Draft> {
+        let service = self.selection.service;
+        match content {
+            Content::Compose(options) => {
+                let project = from_compose::compose_project(deployment, &options).await?;
+                self.begin_review(deployment, session, Origin::of_project(&project, &options));
+                from_compose::draft(deployment, &project, None).await
+            }
+            Content::Dockerfile(options) => {
+                let name = deployment.target.name.clone();
+                let ports = deployment.record.ports.clone();
+                let load = |options: &Options, disk: &Disk<'_>| service.project(&name, &ports, options, disk);
+                let project = variables::load(deployment, *options, &load).await?;
+                self.begin_review(deployment, session, origin);
+                from_compose::draft(deployment, &project, None).await
+            }
+            Content::Manifests(documents, context) => {
+                self.begin_review(deployment, session, origin);
+                from_manifests::draft(deployment, session, documents, context).await
+            }
+        }
     }
 
     /// Records the origin of a deployment, and notes what the user must confirm about it.
