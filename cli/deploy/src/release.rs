@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use api_typed::app::{App, Provenance};
+use compose_model::Options;
 use explain_types::shell::quote;
 use images::command_error;
 use kubectl::client_config::{CliSession, GlobalArgs};
@@ -13,11 +14,11 @@ use kubectl::report;
 use kubectl::signals::Signals;
 
 use crate::cluster::Target;
-use crate::draft::{Deployment, Review};
+use crate::draft::{Deployment, Draft, Review};
 use crate::flags::{RolloutArgs, Wait};
 use crate::origin::Origin;
 use crate::output::{print_result, progress};
-use crate::project::FIELD_MANAGER;
+use crate::project::{Disk, FIELD_MANAGER};
 use crate::record::{self, Record};
 use crate::source::{Content, Selection};
 use crate::watch::Watcher;
@@ -113,8 +114,8 @@ impl Command<'_> {
         let flags = self.flags;
         self.watcher.begin_deployment();
         let source = self.selection.load(&self.watcher)?;
-        let session = self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await;
-        let session = session.inspect_err(|_| source.content.report_mistake())?;
+        let session =
+            self.session.get_or_try_init(|| CliSession::open(self.connection, FIELD_MANAGER)).await?;
         if !session.namespace_given {
             self.selection.project.check_namespace(&source.namespace)?;
         }
@@ -122,7 +123,7 @@ impl Command<'_> {
         let target = Target { client: session.client.clone(), name: source.name, namespace };
 
         // Read the current state, and apply the flags to its record.
-        let state = target.state().await.inspect_err(|_| source.content.report_mistake())?;
+        let state = target.state().await?;
         // A namespace from the project's name is usually production, also before its first deployment.
         let may_expire = session.namespace_given && (state.is_preview || !state.has_namespace);
         let is_allowed = may_expire || flags.ttl.is_none();
@@ -133,7 +134,6 @@ impl Command<'_> {
             report!("warning: {warning}");
         }
 
-        // Translate the source into the spec of an App.
         let mut deployment = Deployment {
             target,
             state,
@@ -144,22 +144,7 @@ impl Command<'_> {
             flags,
             watcher: &self.watcher,
         };
-        let draft = match source.content {
-            Content::Compose(options) => {
-                let project = from_compose::compose_project(&mut deployment, &options).await?;
-                self.begin_review(&mut deployment, session, Origin::of_project(&project, &options));
-                from_compose::draft(&mut deployment, &project, None).await?
-            }
-            Content::Dockerfile(options) => {
-                let project = from_compose::dockerfile_project(&mut deployment, service, *options).await?;
-                self.begin_review(&mut deployment, session, source.origin);
-                from_compose::draft(&mut deployment, &project, None).await?
-            }
-            Content::Manifests(documents, context) => {
-                self.begin_review(&mut deployment, session, source.origin);
-                from_manifests::draft(&mut deployment, session, documents, context).await?
-            }
-        };
+        let draft = self.draft(&mut deployment, session, source.content, source.origin).await?;
 
         if flags.dry_run {
             let (change, mut plan) = review::compare(&deployment, &draft).await?;
@@ -184,6 +169,36 @@ impl Command<'_> {
         record::store_copy(&deployment.target, Some(&deployment.record)).await;
         backup_hint::print(&deployment.target.client, deployment.state.app.as_ref(), &app, flags).await;
         Ok(Some((deployment.target, app)))
+    }
+
+    /// Translates the source into the spec of an App.
+    async fn draft<'a>(
+        &'a self,
+        deployment: &mut Deployment<'a>,
+        session: &CliSession,
+        content: Content,
+        origin: Origin,
+    ) -> Result<Draft> {
+        let service = self.selection.service;
+        match content {
+            Content::Compose(options) => {
+                let project = from_compose::compose_project(deployment, &options).await?;
+                self.begin_review(deployment, session, Origin::of_project(&project, &options));
+                from_compose::draft(deployment, &project, None).await
+            }
+            Content::Dockerfile(options) => {
+                let name = deployment.target.name.clone();
+                let ports = deployment.record.ports.clone();
+                let load = |options: &Options, disk: &Disk<'_>| service.project(&name, &ports, options, disk);
+                let project = variables::load(deployment, *options, &load).await?;
+                self.begin_review(deployment, session, origin);
+                from_compose::draft(deployment, &project, None).await
+            }
+            Content::Manifests(documents, context) => {
+                self.begin_review(deployment, session, origin);
+                from_manifests::draft(deployment, session, documents, context).await
+            }
+        }
     }
 
     /// Records the origin of a deployment, and notes what the user must confirm about it.

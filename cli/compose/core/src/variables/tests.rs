@@ -47,7 +47,7 @@ fn deploy(dotenv: Option<&str>, set: &str) -> (Variables, AppSpec, BTreeMap<Stri
 fn change(dotenv: Option<&str>, set: &str, words: &str) -> Result<AppSpec, VariableError> {
     let (variables, spec, secrets) = deploy(dotenv, set);
     let app = App::new("shop", spec.clone());
-    Ok(variables.revision(&app, &spec, &secrets, b"", &changes(words), "now")?.0)
+    Ok(variables.revision(&app, &spec, &secrets, b"", &changes(words))?.0)
 }
 
 #[test]
@@ -61,11 +61,8 @@ fn change_gives_the_revision_of_a_deployment() {
 }
 
 #[test]
-fn dependents_with_restart_are_replaced_too() {
-    let spec = change(None, "PASSWORD=a", "PASSWORD=b").unwrap();
-    assert_eq!(spec.secrets, deploy(None, "PASSWORD=b").1.secrets);
-    let cache = spec.entry(&ObjectId::new("apps", "Deployment", "cache")).unwrap();
-    assert_eq!(cache["spec"]["template"]["metadata"]["annotations"][app::RESTARTED_AT], "now");
+fn service_whose_dependents_restart_needs_a_deployment() {
+    assert!(matches!(change(None, "PASSWORD=a", "PASSWORD=b"), Err(VariableError::NeedsDeployment(_))));
 }
 
 #[test]
@@ -84,7 +81,7 @@ fn other_local_values_are_named() {
 }
 
 #[test]
-fn template_gets_passwords_routes_volumes_and_files() {
+fn template_gets_passwords_routes_and_volumes() {
     let text = r#"
 services:
   web:
@@ -92,8 +89,8 @@ services:
     restart: always
     exclude_from_hc: true
     environment: [SERVICE_URL_WEB_3000, "KEY=$SERVICE_PASSWORD_64_KEY", "SERVICE_URL_PREFIX=/x"]
-    volumes: ["data:/data", {type: bind, source: ./run, target: /run.sh, content: "echo $A"}]
-  api: {image: api, restart: always, environment: ["SERVICE_URL_WEB_81=/api", SERVICE_FQDN_ADMIN_82]}
+    volumes: ["data:/data"]
+  api: {image: api, restart: always, environment: [SERVICE_URL_WEB, SERVICE_FQDN_ADMIN_82]}
 "#;
     let files = files(text, None);
     let options = options(&["shop.org"]);
@@ -103,19 +100,19 @@ services:
     let names = compose_model::generated_variables(&loader, &files);
     loader.fallbacks = generator.values(&names, &Project::default());
     let mut project = compose_model::load(&loader, &files).unwrap();
-    let routes = generator.routes(&project, &loader.fallbacks);
-    generator.add_routes(&mut project, routes);
+    project.routes = generator.routes(&project, &loader.fallbacks);
 
     let value = |service: &str, key: &str| project.services[service].environment[key].clone().unwrap();
     assert_eq!(value("web", "KEY").len(), 64);
     assert_eq!(value("web", "SERVICE_URL_PREFIX"), "/x");
-    assert_eq!(value("api", "SERVICE_URL_WEB_81"), "https://shop.org/api");
-    assert_eq!(project.configs["web-file-0"].content.as_deref(), Some("echo $A"));
+    assert_eq!(generator.values(&names, &project)["SERVICE_URL_WEB"], "https://shop.org");
 
     let spec = translate(&project, &options, &Inputs::default()).unwrap().spec;
     let ingress = &spec.entry(&ObjectId::new("networking.k8s.io", "Ingress", "api")).unwrap()["spec"];
     assert_eq!(ingress["rules"][0]["host"], "admin-shop.orlop-1.sslip.io");
     assert_eq!(ingress["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"]["number"], 82);
-    assert_eq!(ingress["rules"][1]["http"]["paths"][0]["path"], "/api");
+    assert!(ingress["tls"].as_array().is_none_or(Vec::is_empty));
+
+    let ingress = &spec.entry(&ObjectId::new("networking.k8s.io", "Ingress", "web")).unwrap()["spec"];
     assert_eq!(ingress["tls"], json!([{"hosts": ["shop.org"], "secretName": "tls-shop.org"}]));
 }
