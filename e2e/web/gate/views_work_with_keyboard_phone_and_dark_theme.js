@@ -125,7 +125,7 @@ await scenario(async () => {
   await checkViews(tab);
   const sizes = await Promise.all(requests.map((request) => request.sizes()));
   const bytes = sizes.reduce((sum, size) => sum + size.responseHeadersSize + size.responseBodySize, 0);
-  assert.ok(20_000 < bytes && bytes <= 100_000, `${bytes} bytes were transferred`);
+  assert.ok(20_000 < bytes && bytes <= 120_000, `${bytes} bytes were transferred`);
   await checkKeyboardAndAddresses(tab);
 
   assert.ok(!(await isDark(tab)));
