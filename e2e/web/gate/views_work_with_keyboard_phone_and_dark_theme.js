@@ -10,7 +10,7 @@ const OBJECT = `object/Deployment.apps/default/${NAME}`;
 const VIEWS = [
   ["", "deployment/stuck", "node-1"],
   ["applications", "shop.example.com"],
-  ["nodes", "What if it fails?", "Mounted volumes"],
+  ["nodes", "What if it fails?", "Disk"],
   ["alerts", "No receiver", "orlop alerts add"],
   ["network", "No node uses WireGuard"],
   ["images", "No images"],

@@ -33,18 +33,6 @@ export function Nodes() {
   `;
 }
 
-function Disk({ node: { id, disk }, disks }) {
-  const sizes = disks?.volumes && disk.claims?.map((claim) => disks.volumes[claim] ?? 0);
-  const volumes = sizes ? bytes(sizes.reduce((sum, size) => sum + size, 0)) : "unknown";
-  const used = disks?.nodes[`/${id.name}`];
-  return html`
-    <div>
-      <${Meter} label="Disk" resource=${{ allocatable: disk.capacity }} used=${used} format=${bytes} />
-      <small>Mounted volumes ${volumes} · images ${bytes(Math.max(disk.images, 0))}</small>
-    </div>
-  `;
-}
-
 function Node({ node, usage, disks, namespace }) {
   const { id, health, message, detail, workloads } = node;
   const chip = ([id, health, pods]) =>
@@ -58,7 +46,7 @@ function Node({ node, usage, disks, namespace }) {
       </div>
       ${message && html`<small class="tinted ${health}">${capitalized(message)}</small>`}
       <${Load} node=${node} usage=${usage} />
-      <${Disk} node=${node} disks=${disks} />
+      <${Meter} label="Disk" resource=${{ allocatable: node.disk }} used=${disks?.[`/${id.name}`]} format=${bytes} />
       <p class="chips">
         ${workloads?.slice(0, MAX_WORKLOADS).map(chip)}
         ${workloads?.length > MAX_WORKLOADS && html`<small>and ${workloads.length - MAX_WORKLOADS} more</small>`}

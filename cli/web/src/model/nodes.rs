@@ -1,7 +1,7 @@
 //! Nodes with their resources and the workloads that run on them.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use admin::status::fields;
@@ -28,7 +28,8 @@ pub struct Node {
     cpu: Resource,
     /// In bytes.
     memory: Resource,
-    disk: Disk,
+    /// Capacity in bytes.
+    disk: Option<f64>,
     /// Each workload with the worst health and the number of its pods here; `None` if the pods could not be read.
     workloads: Option<Vec<(ObjectId, Health, usize)>>,
 }
@@ -38,23 +39,6 @@ struct Resource {
     allocatable: Option<f64>,
     /// `None` unless the pods of all namespaces are known.
     requested: Option<f64>,
-}
-
-/// Disk with the data of a node. Sizes are in bytes.
-#[derive(Serialize)]
-struct Disk {
-    capacity: Option<f64>,
-    /// Sum of the images in its status, which has the 50 largest.
-    images: f64,
-    /// Claims that its pods use, as `NAMESPACE/NAME`; `None` unless the pods of all namespaces are known.
-    claims: Option<BTreeSet<String>>,
-}
-
-fn claims_of(pod: &Value) -> Vec<String> {
-    let names = items(&pod["spec"]["volumes"])
-        .iter()
-        .filter_map(|it| it["persistentVolumeClaim"]["claimName"].as_str());
-    names.map(|name| format!("{}/{name}", fields::namespace(pod))).collect()
 }
 
 /// Returns a quantity as a number.
@@ -80,11 +64,7 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>, pods: &[Arc<Pod>
             requested: own
                 .map(|pods| sum(pods.iter().map(|pod| pod_totals(pod, resource))).requests.as_f64()),
         });
-        let disk = Disk {
-            capacity: amount(&node["status"]["capacity"]["ephemeral-storage"]),
-            images: items(&node["status"]["images"]).iter().filter_map(|it| it["sizeBytes"].as_f64()).sum(),
-            claims: own.map(|pods| pods.iter().flat_map(|pod| claims_of(pod)).collect()),
-        };
+        let disk = amount(&node["status"]["capacity"]["ephemeral-storage"]);
         let address = items(&node["status"]["addresses"]).first().and_then(|it| it["address"].as_str());
         let here = workloads.get(name).into_iter().flatten();
         let mut here: Vec<_> = here.map(|(id, (health, count))| ((*id).clone(), *health, *count)).collect();

@@ -72,12 +72,10 @@ pub async fn backups(stream: &Stream) -> Result<(Value, Refresh)> {
     Ok((value, Refresh::After(Duration::from_mins(5))))
 }
 
-/// Reads the used bytes of the disks of all nodes, and of all mounted volumes.
+/// Reads the used bytes of the disks of all nodes.
 pub async fn disks(stream: &Stream) -> Result<(Value, Refresh)> {
-    let nodes = used_bytes(&stream.session, "nodehistories").await?;
-    // Error ignored: the page gets null, which means unknown.
-    let volumes = used_bytes(&stream.session, "volumehistories").await.ok();
-    Ok((json!({"nodes": nodes, "volumes": volumes}), Refresh::After(Duration::from_secs(10))))
+    let used = used_bytes(&stream.session, "nodehistories").await?;
+    Ok((json!(used), Refresh::After(Duration::from_secs(10))))
 }
 
 /// Returns the latest measurements in a collection of histories, by `NAMESPACE/NAME`.
