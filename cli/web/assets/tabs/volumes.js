@@ -44,19 +44,18 @@ export function Volumes({ id }) {
   return html`<${Loaded} stream=${stream} show=${show} />`;
 }
 
-function replicaText({ replica, state, lagSeconds }) {
+function replicaText({ primary, replica, state, lagSeconds }) {
   if (!replica) return "No node has one";
   const lag = lagSeconds === null ? "lag unknown" : `${duration(lagSeconds)} behind`;
-  return `${replica}, ${{ copying: "first copy not complete", takingOver: "taking over" }[state] ?? lag}`;
+  return `From ${primary} to ${replica}, ${{ copying: "first copy not complete", takingOver: "taking over" }[state] ?? lag}`;
 }
 
-const Volume = ({ id, size, used, node, replica, isExcluded, hasFailed, backedUp, children }) => html`
+const Volume = ({ id, size, used, replica, isExcluded, hasFailed, backedUp, children }) => html`
   <article class="card node">
     <div class="heading"><h2><${ObjectLink} id=${id}>${id.name}<//></h2>${children}</div>
     <${Meter} label="Used" resource=${{ allocatable: size }} used=${used} format=${bytes} />
     <dl class="facts">
       <dt>Size</dt><dd>${bytes(size)}</dd>
-      <dt>Node</dt><dd>${node ?? "Not mounted"}</dd>
       <dt>Replica</dt><dd>${replica ? replicaText(replica) : "None"}</dd>
       <dt>Backup</dt>
       <dd>

@@ -10,11 +10,11 @@ use api::json::fields::items;
 use api_typed::app::App;
 use api_typed::backup::{is_excluded, state_of};
 use api_typed::object::Object as _;
-use api_typed::storage::{requested_bytes, uses_claim};
+use api_typed::storage::requested_bytes;
 use backup_core::data_request::has_claim;
 use client::params::ListParams;
 use explain_types::review::Question;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kubectl::error::Result;
 use serde_json::{Value, json};
 
@@ -28,7 +28,6 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let namespace = app.namespace();
     let claims =
         session.client.list::<PersistentVolumeClaim>(Some(namespace), &ListParams::all()).await?.items;
-    let pods = session.client.list::<Pod>(Some(namespace), &ListParams::all()).await?.items;
     let used = used_bytes(session, &format!("namespaces/{namespace}/volumehistories")).await?;
     let question = Question { with_summary: true, without_logs: true, ..Question::default() };
     let question = Question { namespace: namespace.to_owned(), ..question };
@@ -37,14 +36,11 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let describe = |claim: &PersistentVolumeClaim| {
         let mut replicas = summary.iter().flat_map(|summary| &summary.replicas);
         let replica = replicas.find(|it| it.namespace == namespace && it.name == claim.name());
-        let mut users = pods.iter().filter(|pod| uses_claim(pod, claim));
-        let node_of_pod = users.find_map(|pod| pod.spec.as_ref()?.node_name.as_ref());
         let backup = state_of(claim);
         json!({
             "id": explain_types::ObjectId::of(claim),
             "size": requested_bytes(claim),
             "used": used.get(&format!("{namespace}/{}", claim.name())),
-            "node": replica.map(|it| &it.primary).or(node_of_pod),
             "replica": replica,
             "isExcluded": is_excluded(claim),
             "hasFailed": backup.is_some_and(|it| !it.is_current),
