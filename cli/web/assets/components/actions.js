@@ -101,15 +101,6 @@ function RestoreForm({ params: { backups, backup = "" }, set }) {
   `;
 }
 
-/** Preview of a command that a server runs. */
-const commandPlan = ({ notes, steps }) => html`
-  ${notes.map((note) => html`<p>${capitalized(note)}</p>`)}
-  ${steps && html`
-    <details><summary>Steps</summary><ul class="evidence">${steps.map((step) => html`<li>${step}</li>`)}</ul></details>
-  `}
-  <p class="muted">Once confirmed, it continues if you close this page.</p>
-`;
-
 /** Actions of src/actions.rs, in the order of their buttons. `initial` gets the data of the stream `object`. */
 const ACTIONS = {
   scale: { label: "Scale", Form: ReplicasForm, initial: ({ object }) => ({ replicas: String(object.spec.replicas) }) },
@@ -226,7 +217,7 @@ function OpenDialog({ name, initial, title }) {
       <div class="row buttons">
         ${error && html`<button onClick=${() => set({})}>Plan again</button>`}
         <button disabled=${isRunning && !progress} onClick=${close}>
-          ${isRunning && progress ? (preview.notes ? "Close" : "Stop") : "Cancel"}
+          ${isRunning && progress ? (preview.plan ? "Stop" : "Close") : "Cancel"}
         </button>
         <button class=${isHarmful ? "danger" : "primary"} disabled=${!mayConfirm} onClick=${confirm}>
           ${confirmLabel}
@@ -257,7 +248,7 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
       <${Note} health=${health}><strong>${text}</strong><//>
     `)}
     ${summary.length > 0 && html`<ul class="card rows">${summary.map((line) => html`<li>${line}</li>`)}</ul>`}
-    ${preview.notes ? commandPlan(preview) : html`
+    ${!preview.plan ? html`<p class="muted">Once confirmed, it continues if you close this page.</p>` : html`
       <${Plan}
         plan=${{ ...plan, changes: summary.length > 0 ? [] : changes }}
         hasRisk=${risks.some((risk) => RISKS[risk].health)}

@@ -6,15 +6,17 @@ use explain_types::shell::quote;
 use explain_types::{ObjectId, Risk};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kubectl::error::{Result, message};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::watch;
 
+use super::Prepared;
 use crate::stream::{Stream, decode};
 
 /// Creates a backup after the confirmation.
 pub async fn back_up(stream: &mut Stream) -> Result<()> {
-    let note = "This backs up the whole cluster. Writes to each volume wait for a moment.";
-    confirm_and_run(stream, vec!["create".to_owned()], json!({"risks": [], "notes": [note]})).await
+    let summary =
+        vec!["This backs up the whole cluster. Writes to each volume wait for a moment.".to_owned()];
+    confirm_and_run(stream, vec!["create".to_owned()], Prepared { summary, ..Prepared::default() }).await
 }
 
 /// Restores the data of `object` from `backup`, or from the default one, after the confirmation of the plan.
@@ -24,18 +26,20 @@ pub async fn restore(stream: &mut Stream) -> Result<()> {
     let cli = stream.session.cli(&id.namespace);
     let (plan, used, arguments) = remote::plan_restore(&cli, &target, stream.text("backup")).await?;
 
-    let mut notes = vec![used];
+    let mut summary = vec![used];
     let lost = "loses what was written since this backup, and its services stop for the switch";
-    notes.extend(plan.data_loss.iter().map(|it| format!("volume {} {lost}", it.object.name)));
-    notes.extend(plan.warnings);
+    summary.extend(plan.data_loss.iter().map(|it| format!("volume {} {lost}", it.object.name)));
+    summary.extend(plan.warnings);
+    summary.extend(plan.steps.into_iter().map(|step| step.message));
     let risks = Vec::from_iter((!plan.data_loss.is_empty()).then_some(Risk::DeletesData));
-    let steps: Vec<String> = plan.steps.into_iter().map(|step| step.message).collect();
-    confirm_and_run(stream, arguments, json!({"risks": risks, "notes": notes, "steps": steps})).await
+    confirm_and_run(stream, arguments, Prepared { risks, summary, ..Prepared::default() }).await
 }
 
-async fn confirm_and_run(stream: &mut Stream, arguments: Vec<String>, mut preview: Value) -> Result<()> {
+async fn confirm_and_run(stream: &mut Stream, arguments: Vec<String>, prepared: Prepared) -> Result<()> {
+    let Prepared { risks, summary, .. } = prepared;
     let words: Vec<String> = arguments.iter().filter(|word| *word != "--").map(|word| quote(word)).collect();
-    preview["command"] = format!("orlop backup {}{}", words.join(" "), stream.session.flags).into();
+    let command = format!("orlop backup {}{}", words.join(" "), stream.session.flags);
+    let preview = json!({"command": command, "risks": risks, "summary": summary});
     stream.output.send(&json!({"preview": preview})).await;
     if stream.input.recv().await != Some(json!("confirm")) {
         return message("nothing was changed");
