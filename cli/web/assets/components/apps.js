@@ -10,8 +10,8 @@ import { listAddress, usePaging } from "/route.js";
 const SHOWN_ADDRESSES = 3;
 
 /** Links to websites, which learn nothing about this page. */
-export const Addresses = ({ urls }) => html`
-  <p class="chips addresses">
+export const Addresses = ({ urls }) => urls.length > 0 && html`
+  <p class="chips">
     ${urls.map((url) => html`
       <a key=${url} href=${url} target="_blank" rel="noopener noreferrer">${url}<span aria-hidden="true">↗</span></a>
     `)}

@@ -13,16 +13,16 @@ const CONFIDENCE = {
   Guess: "A guess",
 };
 
-/** Answer of `orlop why` about an object, with its fixes. */
-export function Why({ id }) {
+/** Answer of `orlop why` about an object, with its fixes, or about the failure of its `revision`. */
+export function Why({ id, revision }) {
   const show = ({ findings, fixes, gaps }) => html`
-    <section class="card why" aria-label="Why">
+    <section class="card why" aria-label=${revision ? `Why release ${revision} failed` : "Why"}>
       ${findings.map((finding) => html`<${Finding} finding=${finding} />`)}
-      <${Fixes} fixes=${fixes} question=${{ object: id }} />
+      ${!revision && html`<${Fixes} fixes=${fixes} question=${{ object: id }} />`}
     </section>
     <${Gaps} gaps=${gaps} />
   `;
-  return html`<${Loaded} stream=${useStream("why", { object: id })} show=${show} />`;
+  return html`<${Loaded} stream=${useStream("why", { object: id, revision })} show=${show} />`;
 }
 
 /** A finding with its evidence and the tree of its causes. */

@@ -1,4 +1,4 @@
-// Meters for the CPU, memory and disk of nodes, and for volumes.
+// Meters for the CPU, memory and disk of nodes, and for volumes and services.
 
 import { useStream } from "/connection.js";
 import { bytes, cores } from "/format.js";
@@ -16,7 +16,7 @@ export function Meter({ label, resource: { allocatable, requested = null }, used
       <small class="row">
         <span>${label}</span>
         <span class="value">
-          ${isMeasured ? `${share(used).replace(/^0/, "<1")} of ${format(allocatable)}` : "not measured"}
+          ${isMeasured ? `${share(used).replace(/^0/, "<1")} of ${format(allocatable)}` : used ? format(used) : "not measured"}
         </span>
       </small>
       <div class="bar">

@@ -1,8 +1,8 @@
 // Tab with the releases of an App: who has made them and from what, what they have changed, and why one has failed.
 
 import { ActionButton } from "/components/actions.js";
-import { Age, Empty, Gaps, Loaded, Mark } from "/components/basics.js";
-import { Finding } from "/components/findings.js";
+import { Age, Empty, Loaded, Mark } from "/components/basics.js";
+import { Why } from "/components/findings.js";
 import { useStream } from "/connection.js";
 import { html, useState } from "/html.js";
 import { logsAddress } from "/route.js";
@@ -69,15 +69,7 @@ function Release({ id, offered, release, isLatest, isCurrent, hasFailed, base, c
         <dd>${lines.length > 0 ? lines.map((line) => html`<p>${line}</p>`) : "None in its services"}</dd>
         ${builds.length > 0 && html`<dt>Builds</dt><dd class="chips">${builds.map(buildLog)}</dd>`}
       </dl>
-      ${hasFailed && (isLatest || isAsked) && html`<${Reason} id=${id} revision=${number} />`}
+      ${hasFailed && (isLatest || isAsked) && html`<${Why} id=${id} revision=${number} />`}
     </article>
   `;
-}
-
-function Reason({ id, revision }) {
-  const show = ({ findings, gaps }) => html`
-    ${findings.map((finding) => html`<${Finding} finding=${finding} />`)}
-    <${Gaps} gaps=${gaps} />
-  `;
-  return html`<div class="reason"><${Loaded} stream=${useStream("why", { object: id, revision })} show=${show} /></div>`;
 }

@@ -11,14 +11,11 @@ const errors = ({ failures }) => html`<${Section} title="Errors in the last hour
 export const Traffic = (props) => html`<${Charts} ...${props} stream="requests" more=${errors} />`;
 
 function Failures({ failedRequests = [], incomplete }) {
-  const total = (all) => number(all.reduce((sum, it) => sum + it.count, 0));
-  const statuses = [...Map.groupBy(failedRequests, (it) => it.status)];
   const row = ({ status, path, count }) =>
     html`<tr><td>${status}</td><td>${number(count)}</td><td>${path || "Other or hidden paths"}</td></tr>`;
   return html`
     <${Gaps} gaps=${incomplete && ["A gateway has not answered or has started since, so errors may be missing."]} />
-    ${statuses.length > 0 ? html`
-      <p class="chips">${statuses.map(([status, all]) => html`<span>${status} × ${total(all)}</span>`)}</p>
+    ${failedRequests.length > 0 ? html`
       <${Table} columns=${["Status", "Requests", "Path"]}>${failedRequests.map(row)}<//>
     ` : html`<p class="muted">None were counted.</p>`}
   `;

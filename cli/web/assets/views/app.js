@@ -4,6 +4,7 @@ import { ActionButton, ActionButtons } from "/components/actions.js";
 import { Addresses } from "/components/apps.js";
 import { Loaded, Mark, Note, ObjectLink, Section } from "/components/basics.js";
 import { Why } from "/components/findings.js";
+import { Meter } from "/components/load.js";
 import { useNamespace, useStream } from "/connection.js";
 import { bytes, capitalized, objectKey, objectName } from "/format.js";
 import { html } from "/html.js";
@@ -39,7 +40,7 @@ function AppOverview({ id, offered }) {
   `;
   const show = ({ items }) => html`<ul class="card rows">${items[0]?.services.map(row)}</ul>`;
   return html`
-    ${addresses.length > 0 && html`<${Addresses} urls=${addresses} />`}
+    <${Addresses} urls=${addresses} />
     ${failed && html`
       <${Note} health="problem">
         <p class="statement">
@@ -56,9 +57,8 @@ function AppOverview({ id, offered }) {
 
 function Service({ app, offered, memory, service }) {
   const { id, name, health, state, replicas, schedule, images, container, memoryLimit, pods } = service;
-  const used = Math.max(0, ...pods.map((pod) => memory?.[pod] ?? 0));
-  const percent = (100 * used) / memoryLimit;
-  const limit = memoryLimit ? ` of ${bytes(memoryLimit)}` : ", no limit";
+  // The limit applies to each replica, so the largest one counts.
+  const used = Math.max(0, ...pods.map((pod) => memory?.[pod] ?? 0)) || null;
   const action = (action, title, params) => html`
     <${ActionButton} name=${action} title=${title} aria-label=${title} params=${params} />
   `;
@@ -68,21 +68,11 @@ function Service({ app, offered, memory, service }) {
         <span class="row"><${Mark} health=${health ?? "neutral"} /><${ObjectLink} id=${id}>${name}<//></span>
         <small>${images.join(", ")}</small>
       </div>
-      <p class="muted">${schedule ? html`Schedule <code>${schedule}</code>` : capitalized(state)}</p>
-      <div class="meter">
-        <small class="row" title="Of the replica that uses the most">
-          <span>Memory</span>
-          <span class="value">${used ? bytes(used) : "–"}${limit}</span>
-        </small>
-        ${memoryLimit > 0 && html`
-          <div class="bar">
-            <div class="used ${percent > 90 ? "warning" : ""}" style=${{ width: `${percent}%` }} />
-          </div>
-        `}
-      </div>
+      <p class="muted">${schedule && health ? html`Schedule <code>${schedule}</code>` : capitalized(state)}</p>
+      <${Meter} label="Memory" resource=${{ allocatable: memoryLimit }} used=${used} format=${bytes} />
       <div class="row">
         ${offered.includes("logs") && html`
-          <a href=${logsAddress(app, { service: container })} aria-label="Logs of ${name}">Logs</a>
+          <a href=${logsAddress(app, { service: container || name })} aria-label="Logs of ${name}">Logs</a>
         `}
         ${offered.includes("restart") && !schedule && action("restart", `Restart ${name}`, { object: app, service: name })}
         ${offered.includes("scaleServices") && replicas !== null &&

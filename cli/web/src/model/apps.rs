@@ -40,7 +40,7 @@ pub struct App {
 }
 
 /// Workload of an App, as it is in the cluster.
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Service {
     id: ObjectId,
@@ -52,7 +52,7 @@ struct Service {
     replicas: Option<i64>,
     schedule: Option<String>,
     images: Vec<String>,
-    /// Name of the first container, which selects its logs.
+    /// Name of the first container, which selects its logs. Empty if the workload is gone, as a Job is after its end.
     container: String,
     /// Bytes that one pod may use.
     memory_limit: Option<f64>,
@@ -129,10 +129,6 @@ fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, objects:
     for workload in app.status.iter().flat_map(|status| &status.workloads) {
         let mut service = service(observation, rows, app, workload_id(app, &workload.kind, &workload.name));
         service.name.clone_from(&workload.service);
-        // A Job is deleted some time after its end, and its logs are kept.
-        if service.container.is_empty() {
-            service.container.clone_from(&workload.service);
-        }
         if matches!(workload.state, WorkloadState::Waiting | WorkloadState::Completed) {
             service.health = None;
             service.state = format!("{:?}", workload.state);
@@ -149,33 +145,25 @@ fn service(observation: &Observation, rows: &Rows<'_>, app: &app::App, id: Objec
     let source = WORKLOADS.into_iter().find(|source| source.kind == id.kind);
     // Error ignored: the state is then unknown.
     let object = source.and_then(|source| observation.get(source, &id.namespace, &id.name).ok()?);
-    let (Some(object), Some(row @ Application { workload: Some(item), .. })) =
-        (object, rows.get(&id).copied())
-    else {
-        let state = "not found".to_owned();
-        return Service {
-            name: id.name.clone(),
-            id,
-            health: Some(Health::Unknown),
-            state,
-            ..Service::default()
-        };
-    };
+    let object = object.unwrap_or(&Value::Null);
+    let row = rows.get(&id);
+    let item = row.and_then(|row| row.workload.as_ref());
 
     let spec = &object["spec"];
-    let template = spec.get("template").unwrap_or(&spec["jobTemplate"]["spec"]["template"]);
+    let template = &app::template_owner(object)["spec"]["template"];
     let containers = items(&template["spec"]["containers"]).iter();
     let runs = !is_stopped(object);
     Service {
         name: object["metadata"]["labels"][SERVICE_LABEL].as_str().unwrap_or(&id.name).to_owned(),
-        health: runs.then_some(item.health),
-        state: if runs { item.detail.clone() } else { "stopped".to_owned() },
+        health: runs.then_some(item.map_or(Health::Unknown, |item| item.health)),
+        state: if runs { item.map_or("not found", |item| item.detail.as_str()) } else { "stopped" }
+            .to_owned(),
         replicas: spec["replicas"].as_i64().filter(|_| runs),
         schedule: spec["schedule"].as_str().map(str::to_owned),
         images: images(template).into_iter().map(|image| image_name(app, &id.namespace, image)).collect(),
         container: text(&template["spec"]["containers"][0]["name"]).to_owned(),
         memory_limit: containers.map(|container| amount(&container["resources"]["limits"]["memory"])).sum(),
-        pods: row.pods().map(|pod| pod.item.id.name.clone()).collect(),
+        pods: row.iter().flat_map(|row| row.pods()).map(|pod| pod.item.id.name.clone()).collect(),
         id,
     }
 }

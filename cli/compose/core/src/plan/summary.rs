@@ -3,7 +3,6 @@
 use api::json::fields::text;
 use api_typed::app::{AppSpec, ObjectId, SERVICE_LABEL, is_stopped};
 use k8s_openapi::Resource as _;
-use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::Value;
@@ -49,7 +48,7 @@ fn subject(entry: &Value) -> String {
         Ingress::KIND => format!("addresses of {service}"),
         Service::KIND => format!("network of {service}"),
         _ if id.is_claim() => format!("volume {}", id.name),
-        kind if kind == CronJob::KIND || id.workload_kind().is_some() => service.to_owned(),
+        _ if id.has_pods() => service.to_owned(),
         _ => id.to_string(),
     }
 }
