@@ -80,11 +80,10 @@ impl Model {
         let pods = pods::all(observation, &marks);
         let known_pods = pods.as_deref().unwrap_or_default();
         let applications = applications::all(observation, &marks, known_pods);
-        let apps = apps::all(observation, &marks, &applications);
         Self {
-            overview: overview::Overview::of(observation, &report, apps.as_deref().unwrap_or(&[])),
+            overview: overview::Overview::of(observation, &report),
+            apps: apps::all(observation, &marks, &applications),
             applications,
-            apps,
             application_gaps: applications::gaps(observation),
             pod_gaps: pods::gaps(observation),
             nodes: nodes::all(observation, &marks, known_pods),

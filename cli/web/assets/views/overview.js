@@ -75,15 +75,14 @@ function Content({ namespace, state, problems, sections, servers }) {
   `;
 }
 
-function Problem({ namespace, verdict, cause, apps, affected, omittedAffected, fixes }) {
-  const all = [...new Map([...apps, ...affected].map((id) => [objectKey(id), id])).values()];
-  const more = Math.max(0, all.length - MAX_AFFECTED) + omittedAffected;
+function Problem({ namespace, verdict, cause, affected, omittedAffected, fixes }) {
+  const more = Math.max(0, affected.length - MAX_AFFECTED) + omittedAffected;
   return html`
     <article class="card">
       <${Finding} finding=${{ ...cause, verdict }}>
         <p class="chips">
           <small>Affects</small>
-          ${all.slice(0, MAX_AFFECTED).map((id) => html`
+          ${affected.slice(0, MAX_AFFECTED).map((id) => html`
             <${ObjectLink} id=${id}>${objectName(id)} <small>${id.namespace}</small><//>
           `)}
           ${more > 0 && html`<small>and ${more} more</small>`}

@@ -10,7 +10,6 @@ use api::names::is_dns1123_subdomain;
 use api_typed::app::{self, SERVICE_LABEL, Url, WorkloadState, is_stopped, urls};
 use explain_types::ObjectId;
 use explain_types::apps::workload_id;
-use explain_types::review::Problem;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::networking::v1::Ingress;
 use oci::name::HOST;
@@ -68,15 +67,6 @@ struct Object {
 
 /// Rows of the diagram by their workloads.
 type Rows<'a> = BTreeMap<&'a ObjectId, &'a Application>;
-
-impl App {
-    /// Whether the App, or one of its objects, has or causes a problem.
-    pub fn has(&self, problem: &Problem) -> bool {
-        let ids = problem.affected.iter().chain([&problem.source]);
-        let mut nearby = ids.filter(|id| id.namespace == self.item.id.namespace);
-        nearby.any(|id| *id == self.item.id || self.objects.iter().any(|object| object.id == *id))
-    }
-}
 
 /// Returns all Apps, the least healthy first.
 pub(super) fn all(observation: &Observation, marks: &Marks<'_>, rows: &[Application]) -> Reading<Vec<App>> {

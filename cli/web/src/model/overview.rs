@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use admin::status::observation::Observation;
 use admin::status::report::{Finding, Health, NamedSection, Report};
 use explain_types::review::Problem;
-use explain_types::{Confidence, Fix, ObjectId, Risk, Verdict};
+use explain_types::{Confidence, Fix, Risk, Verdict};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::apps::App;
 use super::sources::{NAMESPACES, PODS};
 
 /// Maximum number of findings of a section.
@@ -37,8 +36,6 @@ pub struct ShownProblem {
     #[serde(flatten)]
     pub problem: Problem,
     fixes: Vec<ShownFix>,
-    /// Apps that have the problem.
-    apps: Vec<ObjectId>,
 }
 
 /// Fix without its requests, which the browser never gets or sends.
@@ -64,13 +61,12 @@ impl ShownFix {
 }
 
 impl Overview {
-    pub fn of(observation: &Observation, report: &Report, apps: &[App]) -> Self {
+    pub fn of(observation: &Observation, report: &Report) -> Self {
         let shown = |mut problem: Problem| {
             let mut fixes: Vec<_> =
                 std::mem::take(&mut problem.cause.fixes).iter().map(ShownFix::of).collect();
             fixes.sort_by_key(|fix| fix.key.is_none());
-            let apps = apps.iter().filter(|app| app.has(&problem)).map(|app| app.item.id.clone()).collect();
-            ShownProblem { problem, fixes, apps }
+            ShownProblem { problem, fixes }
         };
         let problems = observation.problems.as_ref().map_or(&[][..], |answer| &answer.problems);
         Self {
