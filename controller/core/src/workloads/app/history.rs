@@ -138,17 +138,8 @@ pub(super) fn resume(status: &mut AppStatus, now: Timestamp) {
     let Some(last) = set_phase(status, Phase::Progressing) else { return };
     let Revision { number, name, digest, change_cause, author, commit, builds, .. } = std::mem::take(last);
     let started_at = Some(to_api_time(now));
-    *last = Revision {
-        number,
-        name,
-        digest,
-        change_cause,
-        author,
-        commit,
-        builds,
-        started_at,
-        ..Revision::default()
-    };
+    let origin = Revision { change_cause, author, commit, builds, ..Revision::default() };
+    *last = Revision { number, name, digest, started_at, ..origin };
 }
 
 /// Returns the content of the target revision, or why it is unknown.
