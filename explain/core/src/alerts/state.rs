@@ -233,3 +233,17 @@ fn text(problem: &Problem, has_evidence: bool) -> String {
     }
     text
 }
+
+#[test]
+fn stored_state_has_the_fields_that_the_web_page_reads() {
+    let alert = Alert { phase: Phase::Firing, ..Alert::default() };
+    let state = serde_json::json!(State { alerts: vec![alert], ..State::default() });
+    let alert = &state["alerts"][0];
+
+    assert_eq!(alert["phase"], "Firing");
+    assert_eq!(serde_json::json!(Phase::Resolved), "Resolved");
+    assert!(alert["source"]["kind"].is_string());
+    for field in ["reason", "started", "text"] {
+        assert!(alert[field].is_string(), "{field}");
+    }
+}
