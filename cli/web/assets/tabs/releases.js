@@ -69,7 +69,7 @@ function Release({ id, offered, release, isLatest, isCurrent, hasFailed, base, c
         <dd>${lines.length > 0 ? lines.map((line) => html`<p>${line}</p>`) : "None in its services"}</dd>
         ${builds.length > 0 && html`<dt>Builds</dt><dd class="chips">${builds.map(buildLog)}</dd>`}
       </dl>
-      ${hasFailed && (isLatest || isAsked) && html`<${Why} id=${id} revision=${number} />`}
+      ${hasFailed && (isLatest || isAsked) && html`<div class="reason"><${Why} id=${id} revision=${number} /></div>`}
     </article>
   `;
 }

@@ -22,23 +22,18 @@ export function Volumes({ id }) {
   // A new backup changes the times, which reads the list again.
   const listing = useStream("backups", mayBackUp && volumes.length > 0 && { after: volumes.map((it) => it.backedUp) });
   const backups = listing.data?.table && parseBackups(listing.data.table);
-  const restore = (object, label) =>
+  const restore = (object) =>
     mayRestore && backups?.length > 0 && html`
-      <${ActionButton} name="restore" params=${{ object, backups }} title="Restore ${object.name}">${label}<//>
+      <${ActionButton} name="restore" params=${{ object, backups }} title="Restore ${object.name}" />
     `;
-  const buttons = html`
-    <div class="row wrap">
-      ${backups && html`<${ActionButton} name="backUp" params=${{}} />`}
-      ${volumes.length > 1 && restore(id, "Restore all")}
-    </div>
-  `;
+  const backUp = backups && html`<${ActionButton} name="backUp" params=${{}} />`;
   const show = () =>
     volumes.length > 0 ? html`
       <div class="tiles">
-        ${volumes.map((it) => html`<${Volume} key=${it.id.name} ...${it}>${restore(it.id, "Restore")}<//>`)}
+        ${volumes.map((it) => html`<${Volume} key=${it.id.name} ...${it}>${restore(it.id)}<//>`)}
       </div>
       ${mayBackUp && html`
-        <${Section} title="Last backups" aside=${buttons}><${Loaded} stream=${listing} show=${backupTable} /><//>
+        <${Section} title="Last backups" aside=${backUp}><${Loaded} stream=${listing} show=${backupTable} /><//>
       `}
     ` : html`<${Empty} title="No volumes">What the services write is lost when they are replaced.<//>`;
   return html`<${Loaded} stream=${stream} show=${show} />`;

@@ -1,10 +1,9 @@
-//! Actions that create a backup, and give a claim or an App the data of one. They are commands that a server runs, and
+//! Actions that create a backup, and give a claim the data of one. They are commands that a server runs, and
 //! no writes.
 
 use admin::backup::remote;
 use explain_types::shell::quote;
 use explain_types::{ObjectId, Risk};
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kubectl::error::{Result, message};
 use serde_json::json;
 use tokio::sync::watch;
@@ -19,10 +18,10 @@ pub async fn back_up(stream: &mut Stream) -> Result<()> {
     confirm_and_run(stream, vec!["create".to_owned()], Prepared { summary, ..Prepared::default() }).await
 }
 
-/// Restores the data of `object` from `backup`, or from the default one, after the confirmation of the plan.
+/// Restores the data of the claim `object` from `backup`, or from the default one, after the confirmation of the plan.
 pub async fn restore(stream: &mut Stream) -> Result<()> {
     let id: ObjectId = decode(&stream.params["object"])?;
-    let target = format!("{}/{}", if id.is::<PersistentVolumeClaim>() { "pvc" } else { "app" }, id.name);
+    let target = format!("pvc/{}", id.name);
     let cli = stream.session.cli(&id.namespace);
     let (plan, used, arguments) = remote::plan_restore(&cli, &target, stream.text("backup")).await?;
 
