@@ -6,17 +6,16 @@ import { number } from "/format.js";
 import { html } from "/html.js";
 import { Charts } from "/tabs/charts.js";
 
-const errors = ({ failures }) => html`<${Section} title="Errors in the last hour"><${Failures} ...${failures} /><//>`;
+export const Traffic = (props) => html`<${Charts} ...${props} stream="requests" more=${errorSection} />`;
 
-export const Traffic = (props) => html`<${Charts} ...${props} stream="requests" more=${errors} />`;
-
-function Failures({ failedRequests = [], incomplete }) {
+function errorSection({ failures: { failedRequests = [], incomplete } = {} }) {
   const row = ({ status, path, count }) =>
     html`<tr><td>${status}</td><td>${number(count)}</td><td>${path || "Other or hidden paths"}</td></tr>`;
+  const table = html`<${Table} columns=${["Status", "Requests", "Path"]}>${failedRequests.map(row)}<//>`;
   return html`
-    <${Gaps} gaps=${incomplete && ["A gateway has not answered or has started since, so errors may be missing."]} />
-    ${failedRequests.length > 0 ? html`
-      <${Table} columns=${["Status", "Requests", "Path"]}>${failedRequests.map(row)}<//>
-    ` : html`<p class="muted">None were counted.</p>`}
+    <${Section} title="Errors in the last hour">
+      <${Gaps} gaps=${incomplete && ["A gateway has not answered or has started since, so errors may be missing."]} />
+      ${failedRequests.length > 0 ? table : html`<p class="muted">None were counted.</p>`}
+    <//>
   `;
 }

@@ -20,9 +20,6 @@ use crate::stream::{Refresh, Stream, decode};
 /// Names of the percentiles, each with the share of the requests that are slower.
 const PERCENTILES: [(&str, f64); 3] = [("p50", 0.5), ("p95", 0.05), ("p99", 0.01)];
 
-/// Numbers of the requests that have exceeded each bound of [`LATENCY_BUCKETS`].
-type Slower = [f64; LATENCY_BUCKETS.len()];
-
 /// Reads the traffic of the App `object` in the last `seconds`.
 pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let seconds: u64 = decode(&stream.params["seconds"])?;
@@ -81,8 +78,8 @@ fn totals(history: &Value, routes: &[String]) -> Value {
 }
 
 /// Returns the seconds that a `share` of the requests has exceeded, by linear interpolation within its bucket. Above
-/// the last bound, it is that bound. `None` without requests.
-fn percentile(requests: f64, slower: Slower, share: f64) -> Option<f64> {
+/// the last bound, it is that bound. `None` without requests. `slower` has the requests above each bound.
+fn percentile(requests: f64, slower: [f64; LATENCY_BUCKETS.len()], share: f64) -> Option<f64> {
     if requests <= 0.0 {
         return None;
     }
