@@ -131,6 +131,8 @@ pub struct Query {
     pub containers: bool,
     /// Whether points have [`COARSE_STEP`] instead of [`FINE_STEP`].
     pub coarse: bool,
+    /// Whether the answer has the metrics after [`Metric::SlowRequests`], which an older server cannot decode.
+    pub histogram: bool,
     /// Maximum age of the start of a step, in seconds.
     pub seconds: u64,
 }

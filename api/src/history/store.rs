@@ -109,7 +109,9 @@ impl History {
     pub fn query(&self, now: u64, query: &Query) -> Report {
         let mut totals = Totals::default();
         for (subject, entry) in self.subjects.iter().filter(|(subject, _)| query.matches(subject)) {
-            for series in &entry.series {
+            for series in
+                entry.series.iter().filter(|it| query.histogram || it.metric <= Metric::SlowRequests)
+            {
                 let points = self.points(series, now, query);
                 if !points.is_empty() {
                     let container = if query.containers { subject.container.clone() } else { String::new() };

@@ -36,7 +36,7 @@ impl HistoryCopies {
         let last = self.0.get(node).and_then(|runs| runs.last());
         // The step that was the latest at the last copy was not complete.
         let seconds = last.map_or(DAY, |run| now.saturating_sub(run.copied_at) + 2 * COARSE_STEP);
-        Query { coarse: true, seconds, ..Query::default() }
+        Query { coarse: true, histogram: true, seconds, ..Query::default() }
     }
 
     /// Stores the answer to [`HistoryCopies::next_query`].

@@ -70,6 +70,7 @@ fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiErro
         owner: info.param("owner").unwrap_or_default().to_owned(),
         containers,
         coarse: seconds > HOUR,
+        histogram: true,
         seconds,
     })
 }

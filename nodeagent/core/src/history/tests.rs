@@ -33,7 +33,7 @@ fn sample(containers: &[(Arc<Pod>, u32, u64)]) -> Sample {
 
 /// Returns the values of the first series of a metric, the newest first.
 fn values(recorder: &Recorder, now: u64, scope: Scope, metric: Metric) -> Vec<Option<f32>> {
-    let query = Query { scope: Some(scope), seconds: HOUR, ..Query::default() };
+    let query = Query { scope: Some(scope), histogram: true, seconds: HOUR, ..Query::default() };
     let report = recorder.query(Duration::from_secs(now), &query);
     let points = report.series.into_iter().find(|it| it.1 == metric).map(|it| it.2).unwrap_or_default();
     points.into_iter().map(|point| Some(point?.0)).collect()
