@@ -83,9 +83,7 @@ function Service({ app, offered, memory, service }) {
 }
 
 function Objects({ id, data, offered }) {
-  const chip = ({ id, health }) => html`
-    <${ObjectLink} key=${objectKey(id)} id=${id}>${health && html`<${Mark} health=${health} />`}${objectName(id)}<//>
-  `;
+  const chip = (id) => html`<${ObjectLink} key=${objectKey(id)} id=${id}>${objectName(id)}<//>`;
   const show = ({ items }) => html`<p class="chips">${items[0]?.objects.map(chip)}</p>`;
   const others = offered.filter((name) => !APP_ACTIONS.includes(name));
   const actions = html`<div class="row"><${ActionButtons} id=${id} data=${data} offered=${others} /></div>`;

@@ -57,10 +57,12 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let command =
         format!("orlop rollout undo {} --to-revision {}", id_of(&found).arguments(), change.revision);
     let prepared = Prepared::new(command, [patch(&found, None, kind, body.clone())]);
-    let write = items(&body).iter().find(|it| it["path"] == "/spec" && id_of(&found).is::<App>());
-    let Some(write) = write else { return Ok(prepared) };
-
-    let app: App = decode(&found.value)?;
-    let next = decode(&write["value"])?;
-    release::with_plan(&stream.session, &app, next, prepared).await
+    match items(&body).iter().find(|operation| operation["path"] == "/spec") {
+        Some(operation) if id_of(&found).is::<App>() => {
+            let app: App = decode(&found.value)?;
+            let next = decode(&operation["value"])?;
+            release::with_plan(&stream.session, &app, next, prepared).await
+        }
+        _ => Ok(prepared),
+    }
 }

@@ -34,8 +34,7 @@ pub struct App {
     /// URLs that are safe as links.
     addresses: Vec<String>,
     services: Vec<Service>,
-    /// Objects, the least healthy first.
-    objects: Vec<Object>,
+    objects: Vec<ObjectId>,
 }
 
 /// Workload of an App, as it is in the cluster.
@@ -58,13 +57,6 @@ struct Service {
     pods: Vec<String>,
 }
 
-#[derive(Serialize)]
-struct Object {
-    id: ObjectId,
-    /// `None` without a finding. That does not mean healthy, because not all kinds are checked.
-    health: Option<Health>,
-}
-
 /// Rows of the diagram by their workloads.
 type Rows<'a> = BTreeMap<&'a ObjectId, &'a Application>;
 
@@ -74,13 +66,7 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>, rows: &[Applicat
     let describe = |value: &Value| {
         // The server has a finding about one that cannot be decoded.
         let app = app::App::deserialize(value);
-        let object = |id: ObjectId| {
-            let health = marks.findings.get(&id).map(|finding| finding.health);
-            Object { id, health }
-        };
-        let mut objects: Vec<Object> =
-            app.iter().flat_map(explain_types::apps::objects).map(object).collect();
-        objects.sort_by_key(|object| Reverse(object.health));
+        let objects: Vec<ObjectId> = app.iter().flat_map(explain_types::apps::objects).collect();
 
         let phase = value["status"]["phase"].as_str().unwrap_or("Pending");
         let last = app.iter().find_map(|app| app.status.as_ref()?.revisions.last());
@@ -103,8 +89,8 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>, rows: &[Applicat
 }
 
 /// Returns the URLs of the Ingresses that exist. After a rollback, those of the `spec` do not.
-fn addresses(observation: &Observation, objects: &[Object]) -> Vec<String> {
-    let ids = objects.iter().map(|object| &object.id).filter(|id| id.is::<Ingress>());
+fn addresses(observation: &Observation, objects: &[ObjectId]) -> Vec<String> {
+    let ids = objects.iter().filter(|id| id.is::<Ingress>());
     // Error ignored: the gaps of the applications name it.
     let ingresses: Vec<&Value> =
         ids.filter_map(|id| observation.get(INGRESSES, &id.namespace, &id.name).ok()?).collect();
@@ -114,7 +100,7 @@ fn addresses(observation: &Observation, objects: &[Object]) -> Vec<String> {
 }
 
 /// Returns the services in the order in which they start, and then those with a schedule.
-fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, objects: &[Object]) -> Vec<Service> {
+fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, ids: &[ObjectId]) -> Vec<Service> {
     let mut services = Vec::new();
     for workload in app.status.iter().flat_map(|status| &status.workloads) {
         let mut service = service(observation, rows, app, workload_id(app, &workload.kind, &workload.name));
@@ -126,8 +112,8 @@ fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, objects:
         services.push(service);
     }
 
-    let scheduled = objects.iter().filter(|object| object.id.is::<CronJob>());
-    services.extend(scheduled.map(|object| service(observation, rows, app, object.id.clone())));
+    let scheduled = ids.iter().filter(|id| id.is::<CronJob>());
+    services.extend(scheduled.map(|id| service(observation, rows, app, id.clone())));
     services
 }
 

@@ -204,7 +204,7 @@ fn a_rolled_back_app_is_listed_with_its_objects_and_is_a_problem() {
     found(&mut observation, APPS, "shop", Verdict::Broken, "RolledBack");
     let model = Model::of(&observation);
     let app = &json!(model.apps.unwrap())[0];
-    let found = json!([app["health"], app["detail"], app["revision"], app["objects"][0]["id"]["name"]]);
+    let found = json!([app["health"], app["detail"], app["revision"], app["objects"][0]["name"]]);
     assert_eq!(found, json!(["problem", "RolledBack", 1, "web"]));
     observation.lists.insert(APPS, failure());
     assert!(Model::of(&observation).apps.is_err());
