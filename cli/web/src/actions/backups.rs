@@ -13,8 +13,7 @@ use crate::stream::{Stream, decode};
 
 /// Creates a backup after the confirmation.
 pub async fn back_up(stream: &mut Stream) -> Result<()> {
-    let summary =
-        vec!["This backs up the whole cluster. Writes to each volume wait for a moment.".to_owned()];
+    let summary = vec!["This backs up the whole cluster. Writes to volumes pause briefly.".to_owned()];
     confirm_and_run(stream, vec!["create".to_owned()], Prepared { summary, ..Prepared::default() }).await
 }
 
