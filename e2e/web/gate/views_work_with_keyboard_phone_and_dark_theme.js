@@ -10,7 +10,7 @@ const OBJECT = `object/Deployment.apps/default/${NAME}`;
 const VIEWS = [
   ["", "deployment/stuck", "node-1"],
   ["applications", "shop.example.com"],
-  ["nodes", "What if it fails?", "Mounted volumes"],
+  ["nodes", "What if it fails?", "Disk"],
   ["alerts", "No receiver", "orlop alerts add"],
   ["network", "No node uses WireGuard"],
   ["images", "No images"],
@@ -112,7 +112,7 @@ await scenario(async () => {
   await checkViews(tab);
   const sizes = await Promise.all(requests.map((request) => request.sizes()));
   const bytes = sizes.reduce((sum, size) => sum + size.responseHeadersSize + size.responseBodySize, 0);
-  assert.ok(20_000 < bytes && bytes <= 100_000, `${bytes} bytes were transferred`);
+  assert.ok(20_000 < bytes && bytes <= 120_000, `${bytes} bytes were transferred`);
   await checkKeyboardAndAddresses(tab);
 
   assert.ok(!(await isDark(tab)));

@@ -22,41 +22,35 @@ export function Volumes({ id }) {
   // A new backup changes the times, which reads the list again.
   const listing = useStream("backups", mayBackUp && volumes.length > 0 && { after: volumes.map((it) => it.backedUp) });
   const backups = listing.data?.table && parseBackups(listing.data.table);
-  const restore = (object, label) =>
+  const restore = (object) =>
     mayRestore && backups?.length > 0 && html`
-      <${ActionButton} name="restore" params=${{ object, backups }} title="Restore ${object.name}">${label}<//>
+      <${ActionButton} name="restore" params=${{ object, backups }} title="Restore ${object.name}" />
     `;
-  const buttons = html`
-    <div class="row wrap">
-      ${backups && html`<${ActionButton} name="backUp" params=${{}} />`}
-      ${volumes.length > 1 && restore(id, "Restore all")}
-    </div>
-  `;
+  const backUp = backups && html`<${ActionButton} name="backUp" params=${{}} />`;
   const show = () =>
     volumes.length > 0 ? html`
       <div class="tiles">
-        ${volumes.map((it) => html`<${Volume} key=${it.id.name} ...${it}>${restore(it.id, "Restore")}<//>`)}
+        ${volumes.map((it) => html`<${Volume} key=${it.id.name} ...${it}>${restore(it.id)}<//>`)}
       </div>
       ${mayBackUp && html`
-        <${Section} title="Last backups" aside=${buttons}><${Loaded} stream=${listing} show=${backupTable} /><//>
+        <${Section} title="Last backups" aside=${backUp}><${Loaded} stream=${listing} show=${backupTable} /><//>
       `}
     ` : html`<${Empty} title="No volumes">What the services write is lost when they are replaced.<//>`;
   return html`<${Loaded} stream=${stream} show=${show} />`;
 }
 
-function replicaText({ replica, state, lagSeconds }) {
+function replicaText({ primary, replica, state, lagSeconds }) {
   if (!replica) return "No node has one";
   const lag = lagSeconds === null ? "lag unknown" : `${duration(lagSeconds)} behind`;
-  return `${replica}, ${{ copying: "first copy not complete", takingOver: "taking over" }[state] ?? lag}`;
+  return `From ${primary} to ${replica}, ${{ copying: "first copy not complete", takingOver: "taking over" }[state] ?? lag}`;
 }
 
-const Volume = ({ id, size, used, node, replica, isExcluded, hasFailed, backedUp, children }) => html`
+const Volume = ({ id, size, used, replica, isExcluded, hasFailed, backedUp, children }) => html`
   <article class="card node">
     <div class="heading"><h2><${ObjectLink} id=${id}>${id.name}<//></h2>${children}</div>
     <${Meter} label="Used" resource=${{ allocatable: size }} used=${used} format=${bytes} />
     <dl class="facts">
       <dt>Size</dt><dd>${bytes(size)}</dd>
-      <dt>Node</dt><dd>${node ?? "Not mounted"}</dd>
       <dt>Replica</dt><dd>${replica ? replicaText(replica) : "None"}</dd>
       <dt>Backup</dt>
       <dd>

@@ -10,7 +10,6 @@ use api::names::is_dns1123_subdomain;
 use api_typed::app::{self, SERVICE_LABEL, Url, WorkloadState, is_stopped, urls};
 use explain_types::ObjectId;
 use explain_types::apps::workload_id;
-use explain_types::review::Problem;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::networking::v1::Ingress;
 use oci::name::HOST;
@@ -35,12 +34,11 @@ pub struct App {
     /// URLs that are safe as links.
     addresses: Vec<String>,
     services: Vec<Service>,
-    /// Objects, the least healthy first.
-    objects: Vec<Object>,
+    objects: Vec<ObjectId>,
 }
 
 /// Workload of an App, as it is in the cluster.
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Service {
     id: ObjectId,
@@ -52,31 +50,15 @@ struct Service {
     replicas: Option<i64>,
     schedule: Option<String>,
     images: Vec<String>,
-    /// Name of the first container, which selects its logs.
+    /// Name of the first container, which selects its logs. Empty if the workload is gone, as a Job is after its end.
     container: String,
     /// Bytes that one pod may use.
     memory_limit: Option<f64>,
     pods: Vec<String>,
 }
 
-#[derive(Serialize)]
-struct Object {
-    id: ObjectId,
-    /// `None` without a finding. That does not mean healthy, because not all kinds are checked.
-    health: Option<Health>,
-}
-
 /// Rows of the diagram by their workloads.
 type Rows<'a> = BTreeMap<&'a ObjectId, &'a Application>;
-
-impl App {
-    /// Whether the App, or one of its objects, has or causes a problem.
-    pub fn has(&self, problem: &Problem) -> bool {
-        let ids = problem.affected.iter().chain([&problem.source]);
-        let mut nearby = ids.filter(|id| id.namespace == self.item.id.namespace);
-        nearby.any(|id| *id == self.item.id || self.objects.iter().any(|object| object.id == *id))
-    }
-}
 
 /// Returns all Apps, the least healthy first.
 pub(super) fn all(observation: &Observation, marks: &Marks<'_>, rows: &[Application]) -> Reading<Vec<App>> {
@@ -84,13 +66,7 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>, rows: &[Applicat
     let describe = |value: &Value| {
         // The server has a finding about one that cannot be decoded.
         let app = app::App::deserialize(value);
-        let object = |id: ObjectId| {
-            let health = marks.findings.get(&id).map(|finding| finding.health);
-            Object { id, health }
-        };
-        let mut objects: Vec<Object> =
-            app.iter().flat_map(explain_types::apps::objects).map(object).collect();
-        objects.sort_by_key(|object| Reverse(object.health));
+        let objects: Vec<ObjectId> = app.iter().flat_map(explain_types::apps::objects).collect();
 
         let phase = value["status"]["phase"].as_str().unwrap_or("Pending");
         let last = app.iter().find_map(|app| app.status.as_ref()?.revisions.last());
@@ -113,8 +89,8 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>, rows: &[Applicat
 }
 
 /// Returns the URLs of the Ingresses that exist. After a rollback, those of the `spec` do not.
-fn addresses(observation: &Observation, objects: &[Object]) -> Vec<String> {
-    let ids = objects.iter().map(|object| &object.id).filter(|id| id.is::<Ingress>());
+fn addresses(observation: &Observation, objects: &[ObjectId]) -> Vec<String> {
+    let ids = objects.iter().filter(|id| id.is::<Ingress>());
     // Error ignored: the gaps of the applications name it.
     let ingresses: Vec<&Value> =
         ids.filter_map(|id| observation.get(INGRESSES, &id.namespace, &id.name).ok()?).collect();
@@ -124,15 +100,11 @@ fn addresses(observation: &Observation, objects: &[Object]) -> Vec<String> {
 }
 
 /// Returns the services in the order in which they start, and then those with a schedule.
-fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, objects: &[Object]) -> Vec<Service> {
+fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, ids: &[ObjectId]) -> Vec<Service> {
     let mut services = Vec::new();
     for workload in app.status.iter().flat_map(|status| &status.workloads) {
         let mut service = service(observation, rows, app, workload_id(app, &workload.kind, &workload.name));
         service.name.clone_from(&workload.service);
-        // A Job is deleted some time after its end, and its logs are kept.
-        if service.container.is_empty() {
-            service.container.clone_from(&workload.service);
-        }
         if matches!(workload.state, WorkloadState::Waiting | WorkloadState::Completed) {
             service.health = None;
             service.state = format!("{:?}", workload.state);
@@ -140,8 +112,8 @@ fn services(observation: &Observation, rows: &Rows<'_>, app: &app::App, objects:
         services.push(service);
     }
 
-    let scheduled = objects.iter().filter(|object| object.id.is::<CronJob>());
-    services.extend(scheduled.map(|object| service(observation, rows, app, object.id.clone())));
+    let scheduled = ids.iter().filter(|id| id.is::<CronJob>());
+    services.extend(scheduled.map(|id| service(observation, rows, app, id.clone())));
     services
 }
 
@@ -149,33 +121,25 @@ fn service(observation: &Observation, rows: &Rows<'_>, app: &app::App, id: Objec
     let source = WORKLOADS.into_iter().find(|source| source.kind == id.kind);
     // Error ignored: the state is then unknown.
     let object = source.and_then(|source| observation.get(source, &id.namespace, &id.name).ok()?);
-    let (Some(object), Some(row @ Application { workload: Some(item), .. })) =
-        (object, rows.get(&id).copied())
-    else {
-        let state = "not found".to_owned();
-        return Service {
-            name: id.name.clone(),
-            id,
-            health: Some(Health::Unknown),
-            state,
-            ..Service::default()
-        };
-    };
+    let object = object.unwrap_or(&Value::Null);
+    let row = rows.get(&id);
+    let item = row.and_then(|row| row.workload.as_ref());
 
     let spec = &object["spec"];
-    let template = spec.get("template").unwrap_or(&spec["jobTemplate"]["spec"]["template"]);
+    let template = &app::template_owner(object)["spec"]["template"];
     let containers = items(&template["spec"]["containers"]).iter();
     let runs = !is_stopped(object);
     Service {
         name: object["metadata"]["labels"][SERVICE_LABEL].as_str().unwrap_or(&id.name).to_owned(),
-        health: runs.then_some(item.health),
-        state: if runs { item.detail.clone() } else { "stopped".to_owned() },
+        health: runs.then_some(item.map_or(Health::Unknown, |item| item.health)),
+        state: if runs { item.map_or("not found", |item| item.detail.as_str()) } else { "stopped" }
+            .to_owned(),
         replicas: spec["replicas"].as_i64().filter(|_| runs),
         schedule: spec["schedule"].as_str().map(str::to_owned),
         images: images(template).into_iter().map(|image| image_name(app, &id.namespace, image)).collect(),
         container: text(&template["spec"]["containers"][0]["name"]).to_owned(),
         memory_limit: containers.map(|container| amount(&container["resources"]["limits"]["memory"])).sum(),
-        pods: row.pods().map(|pod| pod.item.id.name.clone()).collect(),
+        pods: row.iter().flat_map(|row| row.pods()).map(|pod| pod.item.id.name.clone()).collect(),
         id,
     }
 }
