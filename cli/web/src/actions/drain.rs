@@ -43,7 +43,7 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     command.extend(force.then_some(" --force"));
     command.extend(deletes_data.then_some(" --delete-emptydir-data"));
     let risks = (force || deletes_data).then_some(Risk::DeletesData).into_iter().collect();
-    Ok(Prepared { command, writes, risks, drain: Some(drain) })
+    Ok(Prepared { command, writes, risks, drain: Some(drain), ..Prepared::default() })
 }
 
 impl Drain {
