@@ -10,6 +10,8 @@ NAME = 'shop'
 PASSWORD = 'correct-horse'
 APPLICATION = Path(__file__).resolve().parent / 'application/app.py'
 DATABASE_DIRECTORY = '/var/lib/postgresql/data'
+# What a run of the scheduled service prints.
+REPORT = 'the report is written'
 # The clients whose requests need each service, and the clients whose data it has. Finished jobs are in `db`.
 NEEDED_BY = {'proxy': {'rows', 'jobs', 'files'}, 'web': {'rows', 'jobs', 'files'}, 'db': {'rows'}, 'cache': {'jobs'}}
 HAS_DATA_OF = {'web': {'files'}, 'db': {'rows', 'jobs'}, 'cache': {'jobs'}}
@@ -57,6 +59,10 @@ class Project:
     has_reports: bool = False
     # The service whose volume the service `exporter` reads, `none`, or None if there is no such service.
     exporter: object = None
+    # Whether the service `report` runs each minute.
+    is_scheduled: bool = False
+    # The tag that the service `tool` follows, or None if there is no such service.
+    followed: object = None
 
     def incremented(self, counters, service):
         """Returns the project with one more change of a service in the field `counters`."""
@@ -148,10 +154,11 @@ class Project:
         app = {'build': '.', 'environment': self.variables(),
                'depends_on': after(migrate='completed_successfully', cache='started')}
         update = {'update_config': {'order': 'start-first'}} if self.order == 'start-first' else {}
+        settable = {'GREETING': f'${{GREETING:-{self.greeting}}}', 'DEFECT': '${DEFECT:-}'}
         services = {
             'proxy': {'image': 'nginx:1', 'volumes': ['./site.conf:/etc/nginx/conf.d/default.conf:ro'],
                       'deploy': {'replicas': 2}, 'depends_on': after(web='healthy'), 'x-orlop': {'host': [SITE]}},
-            'web': {**app, 'command': ['serve'], 'environment': {**self.variables(), 'GREETING': self.greeting},
+            'web': {**app, 'command': ['serve'], 'environment': {**self.variables(), **settable},
                     'volumes': mount('web', '/uploads'), 'deploy': {'replicas': self.web_replicas, **update},
                     'healthcheck': health(['CMD', 'bash', '-c', ': </dev/tcp/127.0.0.1/8000'])},
             'worker': {**app, 'command': ['work'], 'volumes': mount('worker', '/reports')},
@@ -163,9 +170,15 @@ class Project:
         if self.exporter:
             services['exporter'] = {'image': 'python:3', 'init': True, 'command': ['sleep', 'infinity'],
                                     'volumes': mount(self.exporter, '/source:ro')}
+        if self.followed:
+            services['tool'] = {'image': self.followed, 'pull_refresh_after': '5s', 'x-orlop': {'follow': 'deploy'}}
 
         services = {self.name(service): {**keys, 'restart': 'always'} for service, keys in services.items()}
         services['migrate'] = {**app, 'command': ['migrate'], 'depends_on': after(db='healthy')}
+        if self.is_scheduled:
+            report = f': </dev/tcp/{self.name("db")}/5432 && echo {REPORT}'
+            services['report'] = {'image': 'python:3', 'command': ['bash', '-c', report],
+                                  'x-orlop': {'schedule': '* * * * *'}}
         # Errors are only noticed after enough requests.
         rollout = {'observation': '30s' if self.defect == 'errors' else '2s',
                    'progressDeadline': '30s' if self.defect == 'hang' else '2m'}

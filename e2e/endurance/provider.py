@@ -77,6 +77,16 @@ class Provider:
         self.write_names()
         self.network.must('internet', 'kill -HUP "$(cat "$LAB_DIR/internet/dns.pid")"')
 
+    def move_tag(self, tag, image):
+        """Gives a tag in the registry, which may be new, the content of another image."""
+        context = ssl.create_default_context(cafile=self.folder / 'provider.crt')
+        connection = http.client.HTTPSConnection(self.address, context=context, timeout=10)
+        connection.request('PUT', f'/tags/{tag}', image)
+        status = connection.getresponse().status
+        connection.close()
+        if status != 200:
+            raise RuntimeError(f'the registry answers with {status} when {tag} is moved to {image}')
+
     def start_issuer(self, pebble):
         """Starts Pebble, and writes the certificates that all machines trust to `trusted.crt`."""
         certificate = self.folder / 'provider.crt'

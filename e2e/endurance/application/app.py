@@ -1,7 +1,7 @@
 """The team's application: `app.py serve`, `app.py work` and `app.py migrate`.
 
 It acknowledges a write only when that is on a disk. It stops gracefully, and connects to its databases again.
-release.json has the version of the code, its defect, and the migrations.
+release.json has the version of the code, its defect, and the migrations. The variable DEFECT replaces that defect.
 """
 import contextlib
 import http.server
@@ -18,6 +18,7 @@ import redis
 
 with open(os.path.join(os.path.dirname(__file__), 'release.json')) as file:
     RELEASE = json.load(file)
+RELEASE['defect'] = os.environ.get('DEFECT') or RELEASE['defect']
 UPLOADS = '/uploads'
 # Jobs are due after this many seconds, so the queue is never empty.
 JOB_DELAY = 20

@@ -5,14 +5,18 @@ from collections import Counter
 from project import NAME
 
 # An App keeps 10 revisions, and each of its 6 workloads 10 ReplicaSets or ControllerRevisions besides the present one.
+# Each revision can have a Secret for each workload, and one with its variables. Two more outlast the App.
 MAX_OBJECTS = {'Build': 20, 'ConfigMap': 15, 'ControllerRevision': 25, 'Image': 15, 'Job': 12, 'Pod': 40,
-               'ReplicaSet': 70, 'Secret': 60}
+               'ReplicaSet': 70, 'Secret': 72}
 MAX_OBJECT_KIB = 256
 # The images of the application, two copies of the large table, and what the volumes keep allocated.
 MAX_DISK_MIB = 3300
 # A host has each volume once, as the primary or as the replica. A replica also stages the blocks that it receives.
 STAGING_MIB = 300
 MAX_MEMORY_MIB = 400
+# The share of its disk that the archive of logs may use.
+MAX_ARCHIVE_PERCENT = 5
+SIZE_OF_ARCHIVE = 'du -sm /var/log/pod-archive 2>/dev/null || echo 0'
 MEMORY_OF_ORLOP = r'''for pid in $(pgrep orlop); do grep -s RssAnon /proc/$pid/status || true; done'''
 
 
@@ -35,6 +39,11 @@ def check(team):
         disk = int(team.network.must(host, 'df --output=used -m /var/lib/orlop*/ | tail -n 1'))
         if disk > max_disk:
             fail('Growth', f'Orlop uses more than {max_disk} MiB of the disk of {host}')
+
+        archive = int(team.network.must(host, SIZE_OF_ARCHIVE).split()[0])
+        size = int(team.network.must(host, 'df --output=size -m /var/log | tail -n 1'))
+        if 100 * archive > MAX_ARCHIVE_PERCENT * size:
+            fail('Growth', f'archived logs use more than {MAX_ARCHIVE_PERCENT}% of the disk of {host}')
 
         memory = sum(int(row.split()[1]) for row in team.network.must(host, MEMORY_OF_ORLOP).splitlines()) // 1024
         if memory > MAX_MEMORY_MIB:

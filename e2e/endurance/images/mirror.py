@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Serves an OCI image layout as a read-only registry, with the repository names of Docker Hub: library/NAME.
+"""Serves an OCI image layout as a registry for pulls, with the repository names of Docker Hub: library/NAME.
 
     mirror.py LAYOUT ADDRESS:PORT [CERTIFICATE KEY]
 
 Uses plain HTTP, or HTTPS with a certificate and its key (PEM). Prints a line when it listens, and logs to stderr.
+`PUT /tags/NAME:TAG` with another NAME:TAG as its body gives the first the image of the second.
 """
 import http.server
 import json
@@ -65,6 +66,17 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self._send_json(404, {'errors': [{'code': code, 'message': f'{path} is not in the mirror'}]})
 
     do_HEAD = do_GET
+
+    def do_PUT(self):
+        """Moves a tag. Its repository keeps the earlier images."""
+        repository, tag = self.path.removeprefix('/tags/').split(':')
+        source, source_tag = self.rfile.read(int(self.headers['Content-Length'])).decode().split(':')
+        routes = self.server.routes
+        prefix = f'/v2/library/{source}/'
+        for path in [path for path in list(routes) if path.startswith(prefix) and '/sha256:' in path]:
+            routes[f'/v2/library/{repository}/{path.removeprefix(prefix)}'] = routes[path]
+        routes[f'/v2/library/{repository}/manifests/{tag}'] = routes[f'{prefix}manifests/{source_tag}']
+        self._send_json(200, {})
 
     def _send_content(self, descriptor, file):
         size = descriptor['size']
