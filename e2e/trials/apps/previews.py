@@ -38,6 +38,8 @@ def check(t):
     production = login(t, 'production')
     previews = login(t, 'previews', '--previews')
     preview = t.ns + '-pr-12'
+    users = [f'--user=system:orlop:login:{name}' for name in (t.ns + ':production', t.ns + '-pr-*:previews')]
+    support.orlop(t, 'create', 'rolebinding', t.ns, '-n', 'kube-public', '--clusterrole', 'view', *users)
 
     for done in (
         production('deploy', '-p', 'shop', '-n', t.ns, '--wait=ready'),
