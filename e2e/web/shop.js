@@ -60,10 +60,11 @@ async function loadImage() {
 function deploy(script) {
   mkdirSync("shop", { recursive: true });
   writeFileSync("shop/compose.yaml", project(script));
-  return orlop("deploy --yes", undefined, { cwd: "shop" });
+  return orlop("deploy --yes --issuer none", undefined, { cwd: "shop" });
 }
 
-export const deployGood = () => deploy("echo listening on 8080; exec httpd -f -p 8080 -h /data");
+export const deployGood = () =>
+  deploy("echo listening on 8080; echo shop >/data/index.html; exec httpd -f -p 8080 -h /data");
 
 export const deployBroken = () =>
   assert.rejects(deploy("cat /data/prices.csv || exit 42"), ({ stdout, stderr }) => /\b42\b/.test(stdout + stderr));

@@ -103,7 +103,7 @@ async function findLine(tab) {
     await openAppTab(tab, "Logs");
     await tab.role("searchbox", "Search the logs").click();
     await tab.page.keyboard.type(word);
-    await shows(tab.role("region", "Logs"), /\b1 line\b/);
+    await shows(tab.role("region", "Logs"), "· 1 line");
     await shows(tab.role("log", "Lines"), `${word} was not sent`);
   });
   await inspect(tab, "log-search");
