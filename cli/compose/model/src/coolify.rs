@@ -1,10 +1,10 @@
-//! What Coolify's templates have beyond Compose: variables that are generated, undeclared volumes, and two keys.
+//! What Coolify's templates have beyond Compose: variables that are generated, undeclared volumes, and three keys.
 
 use std::collections::BTreeSet;
 
 use crate::consistency::{entries, references};
 use crate::context::Context;
-use crate::node::{Map, Node};
+use crate::node::{Map, Node, Value};
 
 /// Sorts of generated variables. A name is `SERVICE_`, a sort, `_`, and any text.
 const SORTS: [&str; 11] = [
@@ -45,13 +45,40 @@ pub(crate) fn generated_names(cx: &Context<'_>) -> BTreeSet<String> {
     found
 }
 
-/// Removes `exclude_from_hc` and `is_directory` from a document.
-pub(crate) fn remove_keys(root: &mut Node) {
-    for service in root.select("services.*") {
+/// Removes `exclude_from_hc` and `is_directory` from a document, and turns each mount with `content` into a config.
+pub(crate) fn convert_keys(root: &mut Node) {
+    let mut configs = Map::new();
+    for (name, service) in root.get_mut("services").into_iter().flat_map(Node::entries_mut) {
         service.remove("exclude_from_hc");
-        for mount in service.select("volumes.*") {
+        let Some(Node { value: Value::List(mounts), .. }) = service.get_mut("volumes") else { continue };
+
+        let mut files = Vec::new();
+        mounts.retain_mut(|mount| {
             mount.retain(|key, _| !matches!(key, "is_directory" | "isDirectory"));
+            let Some(content) = mount.remove("content") else { return true };
+
+            // The content is often a script, whose variables are those of the container.
+            let source = format!("{name}-file-{}", files.len());
+            let mut config = mount.with(Value::Null);
+            config.set("content", content.as_str().unwrap_or_default().replace('$', "$$"));
+            let mut file = mount.with(Value::Null);
+            file.set("source", source.as_str());
+            file.set("target", mount.text("target"));
+            file.set("mode", "0555");
+            configs.insert(source, config);
+            files.push(file);
+            false
+        });
+
+        if !files.is_empty() {
+            files.extend(service.get("configs").into_iter().flat_map(Node::items).cloned());
+            service.set("configs", files);
         }
+    }
+
+    for (name, config) in configs {
+        root.set_default("configs", Map::new());
+        root.select("configs").into_iter().for_each(|all| all.insert(&name, config.clone()));
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn combine(cx: &mut Context<'_>, source: &Source<'_>) -> Result<Node>
     let mut merged = Node::default();
     for file in source.files {
         for mut document in yaml::read(cx, file, &source.named_at)? {
-            coolify::remove_keys(&mut document.root);
+            coolify::convert_keys(&mut document.root);
             interpolate(cx, &mut document.root, source.variables)?;
             convert(&mut Origin { cx, directory: source.directory }, &mut document.root, &PROJECT, "")?;
             if let Some(list) = document.root.remove("include") {

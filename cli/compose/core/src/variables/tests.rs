@@ -81,7 +81,7 @@ fn other_local_values_are_named() {
 }
 
 #[test]
-fn template_gets_passwords_routes_and_volumes() {
+fn template_gets_passwords_routes_volumes_and_files() {
     let text = r#"
 services:
   web:
@@ -89,7 +89,7 @@ services:
     restart: always
     exclude_from_hc: true
     environment: [SERVICE_URL_WEB_3000, "KEY=$SERVICE_PASSWORD_64_KEY", "SERVICE_URL_PREFIX=/x"]
-    volumes: ["data:/data"]
+    volumes: ["data:/data", {type: bind, source: ./run, target: /run.sh, content: "echo $A"}]
   api: {image: api, restart: always, environment: [SERVICE_URL_WEB, SERVICE_FQDN_ADMIN_82]}
 "#;
     let files = files(text, None);
@@ -106,6 +106,7 @@ services:
     assert_eq!(value("web", "KEY").len(), 64);
     assert_eq!(value("web", "SERVICE_URL_PREFIX"), "/x");
     assert_eq!(generator.values(&names, &project)["SERVICE_URL_WEB"], "https://shop.org");
+    assert_eq!(project.configs["web-file-0"].content.as_deref(), Some("echo $A"));
 
     let spec = translate(&project, &options, &Inputs::default()).unwrap().spec;
     let ingress = &spec.entry(&ObjectId::new("networking.k8s.io", "Ingress", "api")).unwrap()["spec"];
