@@ -42,12 +42,12 @@ pub struct Search {
 }
 
 /// Parses a time in RFC 3339, or a duration before now.
-pub fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+pub fn parse_time(text: &str) -> Result<Timestamp> {
     // Docker reads a number as Unix time, and kubectl as seconds.
     match (text.parse(), parse_duration(text)) {
         (Ok(time), _) => Ok(time),
         (_, Ok(duration)) if text.parse::<f64>().is_err() => Ok(ago(duration)),
-        _ => Err("expected a time such as 2026-01-31T12:00:00Z, or a duration such as 5m"),
+        _ => message("expected a time such as 2026-01-31T12:00:00Z, or a duration such as 5m"),
     }
 }
 

@@ -76,7 +76,7 @@ pub async fn run(stream: &Stream) -> Result<()> {
 
 async fn search(stream: &Stream, id: &ObjectId) -> Result<Search> {
     let given = |name: &str| Some(stream.text(name)).filter(|text| !text.is_empty());
-    let time = |name: &str| given(name).map(parse_time).transpose().or_else(message);
+    let time = |name: &str| given(name).map(parse_time).transpose();
     let until = time("until")?;
 
     let pods = match (stream.object().await, given("build")) {
