@@ -44,6 +44,10 @@ pub struct EnvArgs {
     /// Ask for no confirmation, also if a service loses data
     #[arg(short, long, global = true)]
     yes: bool,
+    /// What to wait for
+    #[arg(long, value_name = "STATE", default_value = "succeeded", default_missing_value = "succeeded",
+        num_args = 0..=1, require_equals = true, global = true)]
+    wait: Wait,
     #[command(subcommand)]
     command: EnvCommand,
     #[command(flatten)]
@@ -94,7 +98,7 @@ async fn execute(arguments: &EnvArgs) -> Result<()> {
     check_changes(&changes)?;
 
     let mut flags = RolloutArgs::defaults()?;
-    flags.wait = Wait::Ready;
+    flags.wait = arguments.wait;
     flags.message = Some(format!("orlop env {verb} {}", Vec::from_iter(changes.keys().cloned()).join(" ")));
     flags.consent.yes = arguments.yes;
 
@@ -207,6 +211,8 @@ mod tests {
         let changes = values(&ProjectArgs::default(), &variables, from_file.as_deref()).unwrap();
         assert_eq!(serde_json::json!(changes), serde_json::json!({"A": "$y=z", "B": "$x"}));
         assert!(arguments.stage);
+        assert_eq!(arguments.wait, Wait::Succeeded);
+        assert_eq!(parse::<EnvArgs>("unset A --wait=ready").wait, Wait::Ready);
         assert!(matches!(
             parse::<EnvArgs>("list --show-values").command,
             EnvCommand::List { show_values: true }

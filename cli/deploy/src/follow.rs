@@ -29,6 +29,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits for the revision of `app` as `--wait` asks. Fails unless it has come so far, and its URLs answer.
 pub async fn until_done(target: &Target, app: &App, flags: &RolloutArgs) -> Result<()> {
+    if flags.wait == Wait::None {
+        let argument = target.argument();
+        print_result(&format!(
+            "app/{} is written; `orlop rollout status {argument}` has the result",
+            target.name
+        ));
+        return Ok(());
+    }
+
     let (sender, stages) = watch::channel(Stage::Unseen);
     tokio::select! {
         error = watch_app(target, app, flags, sender) => Err(error),

@@ -15,7 +15,7 @@ use kubectl::signals::Signals;
 
 use crate::cluster::Target;
 use crate::draft::{Deployment, Draft, Review};
-use crate::flags::{RolloutArgs, Wait};
+use crate::flags::RolloutArgs;
 use crate::origin::Origin;
 use crate::output::{print_result, progress};
 use crate::project::{Disk, FIELD_MANAGER};
@@ -238,13 +238,7 @@ impl Command<'_> {
     }
 
     async fn follow(&self, target: &Target, app: &App) -> Result<()> {
-        if self.flags.wait == Wait::None {
-            let name = &target.name;
-            let argument = target.argument();
-            print_result(&format!("app/{name} is written; `orlop rollout status {argument}` has the result"));
-        } else {
-            follow::until_done(target, app, self.flags).await?;
-        }
+        follow::until_done(target, app, self.flags).await?;
 
         // After a failure, staged variables stay for the next attempt.
         variables::store_copy(target).await

@@ -30,7 +30,7 @@ def check(t):
     t.want(done.code and 'WORD' in done.text and 'env set --from-file' in done.text, done)
 
     done = env(t, 'set', 'WORD=a$b')
-    t.want(not done.code and has_word(t, 'a$b'), done)
+    t.want(not done.code and 'has succeeded' in done.text and has_word(t, 'a$b'), done)
     t.want(a.names(t, 'other') == other, 'a service without the variable was replaced')
     t.want('a$b' not in env(t, 'list').text, 'the list shows a value')
     t.want('a$b' in env(t, 'list', '--show-values').text, 'the list lacks the value')
