@@ -118,11 +118,16 @@ pub(crate) fn follow(cx: &mut Context<'_>, key: &Key<'_>) -> Option<bool> {
 
 fn schedule(cx: &mut Context<'_>, key: &Key<'_>) -> Option<Schedule> {
     let cron = |text: &str| (api::cron::check(text).is_ok() && !text.contains("TZ")).then(|| text.to_owned());
-    let cron = scalar(cx, &key.at("schedule"), "five fields of cron, such as \"0 3 * * *\", or @daily", cron);
+    let schedule = key.at("schedule");
+    let cron = scalar(cx, &schedule, "five fields of cron, such as \"0 3 * * *\", or @daily", cron);
     let zone = |text: &str| api::cron::time_zone(text).map(|_| text.to_owned());
     let time_zone = scalar(cx, &key.at("timeZone"), "a time zone, such as Europe/Berlin", zone);
 
-    if time_zone.is_some() && !key.at("schedule").is_set() {
+    // Without its schedule, the service would run at once.
+    if schedule.node.is_some_and(|node| !schedule.is_set() || node.as_str() == Some("")) {
+        cx.refuse(&schedule, "is empty; write one such as @daily, or remove the key");
+    }
+    if time_zone.is_some() && !schedule.is_set() {
         cx.refuse(&key.at("timeZone"), "applies only to a schedule; add one, or set the variable TZ");
     }
     Some(Schedule { cron: cron?, time_zone })
