@@ -11,6 +11,7 @@ use client::params::{Patch, WriteParams};
 use compose_core::{Changes, Generator, Selected, Variables, host_variable, wildcard_domain};
 use compose_model::{Options, Project};
 use k8s_openapi::api::core::v1::{Node, Secret};
+use kubectl::report;
 use kubectl::rollout::variables::{Stored, staging_name};
 
 use crate::cluster::{self, Target};
@@ -36,6 +37,13 @@ pub async fn load(
     options.overrides = stored.next();
     state.running_variables = stored.running;
     let running = state.running_variables.clone().unwrap_or_default();
+
+    // Data may depend on a generated password, and the next deployment from another shell would change it back.
+    for name in running.generated.keys().filter(|name| host_variable(name).is_none()) {
+        if options.environment.remove(name).is_some() {
+            report!("warning: {name} of the shell is ignored, as it is generated; use `orlop env set`");
+        }
+    }
 
     let names = compose_model::generated_variables(&options, &Disk(&|_| ()));
     let app = compose_core::Options {
