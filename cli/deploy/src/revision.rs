@@ -81,7 +81,7 @@ fn conflict(target: &Target) -> anyhow::Error {
     let argument = target.argument();
     anyhow!(
         "app/{} was changed or deleted by someone else in the meantime; see `orlop rollout history {argument}`, and \
-         deploy again to replace that",
+         repeat the command to make your change anyway",
         target.name
     )
 }
@@ -94,7 +94,7 @@ async fn resolve_failure(deployment: &Deployment<'_>, change: &Change, error: Cl
             app.filter(|app| Some(&app.spec) == change.spec()).ok_or_else(|| conflict(target))
         }
         _ if error.is_outcome_unknown() => Err(error)
-            .with_context(|| format!("it is unknown whether app/{} was written; deploy again", target.name)),
+            .with_context(|| format!("it is unknown whether app/{} was written; try again", target.name)),
         _ => Err(refusal(target, error)),
     }
 }

@@ -54,7 +54,7 @@ pub enum VariableError {
     )]
     NeedsDeployment(String),
     /// A template requires a variable that would have no value.
-    #[error(transparent)]
+    #[error("{0}, run `orlop env` with --stage for this change, and then run `orlop deploy`")]
     Required(#[from] Diagnostic),
 }
 

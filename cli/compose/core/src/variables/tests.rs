@@ -70,7 +70,8 @@ fn variable_in_an_image_needs_a_deployment_unless_its_value_stays() {
     let dotenv = Some("PASSWORD=a\nTAG=2");
     assert!(matches!(change(dotenv, "", "TAG=3"), Err(VariableError::NeedsDeployment(_))));
     assert!(change(dotenv, "", "TAG=2").is_ok());
-    assert!(matches!(change(None, "PASSWORD=a", "PASSWORD"), Err(VariableError::Required(_))));
+    let required = change(None, "PASSWORD=a", "PASSWORD").unwrap_err();
+    assert!(matches!(required, VariableError::Required(_)) && required.to_string().contains("--stage"));
 }
 
 #[test]
