@@ -176,6 +176,9 @@ async fn change(mut deployment: Deployment<'_>, changes: &Changes, stage: bool) 
         }
     }
 
+    if state.app.is_none() {
+        report!("warning: {} does not exist; unless it is new, correct -p or -n", target.argument());
+    }
     let Some(app) = state.app.as_ref().filter(|_| !stage) else {
         target.prepare(state, None).await?;
         variables::write(target, &stored, changes, true).await?;

@@ -3,7 +3,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use api_typed::app::{App, Provenance};
 use compose_model::Options;
 use explain_types::shell::quote;
@@ -112,6 +112,7 @@ impl Command<'_> {
     /// Builds what is missing, and writes the App if it changes. Returns `None` after a dry run.
     async fn write(&self) -> Result<Option<(Target, App)>> {
         let flags = self.flags;
+        ensure!(flags.ttl.is_none_or(|ttl| ttl.as_secs() > 0), "--ttl must be at least 1s");
         self.watcher.begin_deployment();
         let source = self.selection.load(&self.watcher)?;
         let session =
@@ -126,8 +127,11 @@ impl Command<'_> {
         let state = target.state().await?;
         // A namespace from the project's name is usually production, also before its first deployment.
         let may_expire = session.namespace_given && (state.is_preview || !state.has_namespace);
-        let is_allowed = may_expire || flags.ttl.is_none();
-        anyhow::ensure!(is_allowed, "--ttl needs -n with a new namespace or a preview");
+        ensure!(
+            may_expire || flags.ttl.is_none(),
+            "the namespace {} cannot become a preview; leave out --ttl, or name one that does not exist with -n",
+            target.namespace
+        );
         let mut record = Record::last(&target, state.app.as_ref()).await?;
         let service = self.selection.service;
         for warning in record.update(flags, &service.ports, service.variable_names()) {

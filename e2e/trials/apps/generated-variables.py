@@ -19,7 +19,7 @@ def check(t):
     a.image(t)
     a.project(t, PROJECT)
     done = a.orlop(t, 'env', 'set', 'WORD=early')
-    t.want(not done.code, done)
+    t.want(not done.code and 'does not exist' in done.text, done)
 
     a.deployed(t, '--host', a.host(t))
     first = a.shell(t, 'web', 'echo $WORD $PASSWORD')

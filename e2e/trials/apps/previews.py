@@ -65,6 +65,7 @@ def check(t):
         'Secrets of production': previews('get', 'secrets', '-n', t.ns),
         'a namespace of somebody else': previews('delete', 'namespace', t.ns + '-pr-other'),
         'a namespace without an expiry': previews('create', 'namespace', t.ns + '-pr-14'),
+        'no lifetime': previews('deploy', '-p', 'shop', '-n', preview, '--ttl', '500ms', '--dry-run'),
         'a long lifetime': previews('deploy', '-p', 'shop', '-n', preview, '--ttl', '721h'),
         'privileged pods': previews('label', '--overwrite', 'namespace', preview, 'pod-security.kubernetes.io/enforce=privileged'),
     }
