@@ -38,6 +38,9 @@ def check(t):
     done = a.deploy(t, checkout='colleague')
     t.want(not done.code and 'No changes' in done.text and 'WORD is ignored' in done.text, done)
 
+    done = a.orlop(t, 'compose', 'logs', '--since', '1h', '--until', '2h')
+    t.want(done.code and 'later than' in done.text, done)
+
     done = env(t, 'set', 'TIME=800')
     t.want(done.code and '--stage' in done.text, done)
 

@@ -103,6 +103,10 @@ impl Search {
         sink: Sender<LogEvent>,
     ) -> BoxFuture<'_, Result<Option<usize>>> {
         Box::pin(async move {
+            if self.until.is_some() && self.since > self.until {
+                return message("--since is later than --until; swap them");
+            }
+
             let pattern = Regex::new(&self.pattern);
             let pattern = pattern.or_else(|error| message(format!("invalid pattern: {error}")))?;
             let found = if self.pods.tail == Some(0) { Ok(Some(0)) } else { self.read(session, &sink).await };
