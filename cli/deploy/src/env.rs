@@ -203,6 +203,17 @@ mod tests {
     use crate::test_arguments::parse;
 
     #[test]
+    fn messages_about_a_file_quote_no_value() {
+        let read = |text: &str| {
+            let files = std::collections::BTreeMap::from([(PathBuf::from("/env"), text.to_owned())]);
+            compose_model::read_env_file(Path::new("/env"), &compose_model::Options::default(), &files)
+        };
+
+        assert!(!read("PW=pa$word").unwrap().1[0].message.contains("word"));
+        assert!(!read("PW=pa${word?word}").unwrap_err().message.contains("word"));
+    }
+
+    #[test]
     fn arguments_override_the_file_and_keep_their_dollars() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("env");

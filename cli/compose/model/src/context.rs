@@ -29,6 +29,8 @@ pub(crate) struct Context<'a> {
     pub unset_variables: BTreeSet<String>,
     /// Variables that are used outside of the `environment` of services.
     pub elsewhere: BTreeSet<String>,
+    /// Whether messages must not quote what follows a `$`, because it may be a part of a password.
+    pub hides_names: bool,
     size: usize,
 }
 
@@ -53,7 +55,7 @@ pub(crate) fn parent(file: &Path) -> PathBuf {
 impl<'a> Context<'a> {
     pub fn new(options: &'a Options, files: &'a dyn Files) -> Self {
         let (contents, warnings, unset_variables, elsewhere) = Default::default();
-        Self { options, files, contents, warnings, unset_variables, elsewhere, size: 0 }
+        Self { options, files, contents, warnings, unset_variables, elsewhere, hides_names: false, size: 0 }
     }
 
     /// Counts `bytes` against the memory limit.

@@ -106,7 +106,7 @@ impl Substitution<'_, '_> {
             (Some(("-" | "?", _)), true) => self.variable(name),
             (Some(("-", text)), false) | (Some(("+", text)), true) => self.text(text, depth + 1),
             (Some(("+", _)), false) => Ok(()),
-            (Some(("?", reason)), false) => {
+            (Some(("?", reason)), false) if !self.cx.hides_names => {
                 self.output.clear();
                 self.text(reason, depth + 1)?;
                 let reason = if reason.is_empty() { String::new() } else { format!(" ({})", self.output) };
@@ -122,6 +122,7 @@ impl Substitution<'_, '_> {
         self.cx.allocate(value.map_or(0, str::len), self.location)?;
         self.output.push_str(value.unwrap_or_default());
         if value.is_none() && self.cx.unset_variables.insert(name.to_owned()) {
+            let name = if self.cx.hides_names { "after `$`" } else { name };
             let remedy = "set it in .env, or write $$ for a literal $";
             self.cx.warn(self.location, format!("the variable {name} is not set, so it is empty; {remedy}"));
         }

@@ -36,6 +36,7 @@ pub fn read_env_file(
     files: &dyn Files,
 ) -> Result<(BTreeMap<String, String>, Vec<Diagnostic>), Diagnostic> {
     let mut cx = Context::new(options, files);
+    cx.hides_names = true;
     let text = cx.read(path, &Location::default())?;
     let mut found = Variables::new();
     dotenv::parse(&mut cx, path, &text, &[&options.environment], &mut found)?;
