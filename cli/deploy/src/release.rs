@@ -244,8 +244,8 @@ impl Command<'_> {
     async fn follow(&self, target: &Target, app: &App) -> Result<()> {
         follow::until_done(target, app, self.flags).await?;
 
-        // After a failure, staged variables stay for the next attempt.
-        variables::store_copy(target).await
+        // After a failure, staged variables stay for the next attempt. So they do while other services lack them.
+        if self.flags.up.services.is_empty() { variables::store_copy(target).await } else { Ok(()) }
     }
 
     fn state_after_stop(&self) -> String {

@@ -116,8 +116,7 @@ impl Stored {
             let is_used = self.running.as_ref().is_none_or(|it| it.uses(name));
             all.insert(name, (if is_used { "set" } else { "unused" }, value.clone()));
         }
-        for (name, value) in self.staged.iter().filter(|(name, value)| self.set.get(*name) != value.as_ref())
-        {
+        for (name, value) in &self.staged {
             let state = if value.is_some() { "staged" } else { "removal staged" };
             all.insert(name, (state, value.clone().unwrap_or_default()));
         }
@@ -126,13 +125,14 @@ impl Stored {
 
     /// Returns the Secret [`staging_name`], to create or as a merge patch. `None` if it is not needed.
     ///
-    /// The changes are staged, or else they are part of a revision. Staged changes that have taken effect are removed.
+    /// The changes are staged, or else they are part of a revision. Without any, staged changes that have taken
+    /// effect are removed.
     pub fn staging(&self, app: &str, changes: &Changes, are_staged: bool) -> Option<Value> {
         let encoded = |value: Value| json!(STANDARD.encode(value.to_string()));
         let set = if are_staged { self.set.clone() } else { with_changes(&self.set, changes) };
         let mut data = Map::from_iter([(LAST.to_owned(), encoded(json!(set)))]);
         for (name, value) in &self.staged {
-            if changes.contains_key(name) || set.get(name) == value.as_ref() {
+            if changes.contains_key(name) || (changes.is_empty() && set.get(name) == value.as_ref()) {
                 data.insert(format!("{STAGED}{name}"), Value::Null);
             }
         }
@@ -174,7 +174,7 @@ fn staged_change_stays_until_it_has_taken_effect() {
     let staged = Changes::from([("A".into(), Some("1".into())), ("B".into(), Some("2".into()))]);
     let stored = Stored { set: [("A".into(), "1".into())].into(), staged, ..Stored::default() };
     let states = Vec::from_iter(stored.list().iter().map(|it| it.state));
-    assert_eq!(states, ["set", "staged"]);
+    assert_eq!(states, ["staged", "staged"]);
 
     let secret = stored.staging("shop", &Changes::new(), false).unwrap();
     assert_eq!(secret["data"], json!({"last": STANDARD.encode(r#"{"A":"1"}"#), "staged.A": null}));
