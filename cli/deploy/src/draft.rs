@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail, ensure};
 use api_typed::app::{AppSpec, Provenance};
 use command_plan::{Action, Cluster, Object, Step};
-use compose_core::{HashedSecret, Image, PullPolicy, Selected};
+use compose_core::{HashedSecret, Image, Options, PullPolicy, Selected};
 use futures::future::try_join_all;
 use images::build::Outline;
 use kubectl::client_config::CliSession;
@@ -93,6 +93,13 @@ impl<'a> Deployment<'a> {
         let record = Record::of(state.app.as_ref())?;
         let provenance = Provenance::default();
         Ok(Self { target, state, record, provenance, directory: String::new(), review: None, flags, watcher })
+    }
+
+    /// Returns the options of the translation.
+    pub fn options(&self) -> Result<Options> {
+        let Target { name, namespace, .. } = self.target.clone();
+        let hosts = self.record.host_options()?;
+        Ok(Options { name, namespace, hosts, issuer: self.record.issuer.clone(), plain: false })
     }
 }
 

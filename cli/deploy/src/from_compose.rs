@@ -12,8 +12,8 @@ use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
 use builder_core::BuildOptions;
 use command_plan::{Action, Object, Step};
 use compose_core::{
-    BuildSecret, Cluster, Inputs, LocalPath, MountSource, Options, PACKED_FILE, Refused, Requirements,
-    Selected, Translation, object_name, service_label,
+    BuildSecret, Cluster, Inputs, LocalPath, MountSource, PACKED_FILE, Refused, Requirements, Selected,
+    Translation, object_name, service_label,
 };
 use compose_model::Project;
 use images::build::{BuildRequest, Contexts, Dockerfile};
@@ -50,13 +50,7 @@ pub async fn draft(
     project: &Project,
     service: Option<&str>,
 ) -> Result<Draft> {
-    let options = Options {
-        name: deployment.target.name.clone(),
-        namespace: deployment.target.namespace.clone(),
-        hosts: deployment.record.host_options()?,
-        issuer: deployment.record.issuer.clone(),
-        plain: false,
-    };
+    let options = deployment.options()?;
     let flags = deployment.flags;
     let project = &scaled(project, &flags.up.scale)?;
     let selected = Selected::new(project, &flags.up.services, !flags.up.no_deps);

@@ -30,7 +30,8 @@ pub async fn load(
     mut options: Options,
     load: &dyn Fn(&Options, &Disk<'_>) -> Result<Project>,
 ) -> Result<Project> {
-    let Deployment { target, state, record, flags, watcher, .. } = deployment;
+    let app = deployment.options()?;
+    let Deployment { target, state, flags, watcher, .. } = deployment;
     let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
     let disk = Disk(&track);
     let stored = read(target, state.app.as_ref()).await?;
@@ -46,13 +47,6 @@ pub async fn load(
     }
 
     let names = compose_model::generated_variables(&options, &Disk(&|_| ()));
-    let app = compose_core::Options {
-        name: target.name.clone(),
-        namespace: target.namespace.clone(),
-        hosts: record.host_options()?,
-        issuer: record.issuer.clone(),
-        ..Default::default()
-    };
     let domain = domain(target, &names, &running.generated).await?;
     let generator =
         Generator { options: &app, key: &state.hash_key, earlier: &running.generated, domain: &domain };

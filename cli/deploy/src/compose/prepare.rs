@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::Args;
-use compose_core::{Change, Options, Selected};
+use compose_core::{Change, Selected};
 use futures::future::try_join_all;
 use images::build::{BuildFlags, ProgressMode};
 use kubectl::client_config::GlobalArgs;
@@ -63,12 +63,11 @@ pub async fn run(
     let files = ProjectArgs { enabled: arguments.services.clone(), ..project.clone() }.options(None)?;
     let watcher = Watcher::disabled().with_named(project.named_files());
     let (session, name) = project.open(connection).await?;
-    let mut deployment = Deployment::open(&session, name.clone(), &flags, &watcher).await?;
+    let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
     let loaded = from_compose::compose_project(&mut deployment, &files).await?;
     let mut record = deployment.record.clone();
 
-    let namespace = session.namespace.clone();
-    let options = Options { name, namespace, hosts: record.host_options()?, ..Options::default() };
+    let options = deployment.options()?;
     let mut required = compose_core::requirements(&loaded, &options).map_err(from_compose::refusal)?;
     Selected::new(&loaded, &arguments.services, false).restrict(&loaded, &mut required);
     required.builds.retain(|_| build.is_some());
