@@ -174,8 +174,9 @@ impl Target {
         if state.has_hash_key {
             return Ok(());
         }
+        let name = key_name(&self.name);
         let secret = Secret {
-            metadata: ObjectMeta { namespace: Some(self.namespace.clone()), ..named(&self.key_name()) },
+            metadata: ObjectMeta { namespace: Some(self.namespace.clone()), ..named(&name) },
             data: Some(BTreeMap::from([(KEY_ENTRY.to_owned(), ByteString(state.hash_key.clone()))])),
             immutable: Some(true),
             ..Secret::default()
@@ -191,9 +192,7 @@ impl Target {
                 state.hash_key = key;
                 Ok(())
             }
-            created => {
-                created.map(drop).with_context(|| format!("cannot create the Secret {}", self.key_name()))
-            }
+            created => created.map(drop).with_context(|| format!("cannot create the Secret {name}")),
         }
     }
 
@@ -216,13 +215,8 @@ impl Target {
         Ok(())
     }
 
-    /// Returns the name of the Secret with the key of the hashes. It outlasts the App.
-    pub fn key_name(&self) -> String {
-        key_name(&self.name)
-    }
-
     async fn hash_key(&self) -> Result<Option<Vec<u8>>> {
-        let name = self.key_name();
+        let name = key_name(&self.name);
         let secret = self.client.get_opt::<Secret>(Some(&self.namespace), &name).await;
         let Some(secret) = secret.with_context(|| format!("cannot read the Secret {name}"))? else {
             return Ok(None);

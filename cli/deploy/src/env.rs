@@ -182,10 +182,7 @@ async fn change(mut deployment: Deployment<'_>, changes: &Changes, stage: bool) 
     let Some(app) = state.app.as_ref().filter(|_| !stage) else {
         target.prepare(state, None).await?;
         variables::write(target, &stored, changes, true).await?;
-        print_result(&format!(
-            "Staged for {}; the next `orlop deploy` applies the change",
-            target.argument()
-        ));
+        print_result(&format!("Staged for {}; the next `orlop deploy` applies it", target.argument()));
         return Ok(());
     };
 

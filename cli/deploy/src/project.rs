@@ -127,13 +127,8 @@ impl ProjectArgs {
         self.files.iter().chain(&self.env_files)
     }
 
-    /// Loads the project, and prints its warnings.
-    pub fn load(&self) -> Result<Project> {
-        self.load_services(&[])
-    }
-
-    /// Like [`Self::load`], with only these services and their dependencies, if any are named.
-    pub fn load_services(&self, services: &[String]) -> Result<Project> {
+    /// Loads the project, and prints its warnings. If services are named, it has only them and their dependencies.
+    pub fn load(&self, services: &[String]) -> Result<Project> {
         let options = Options { services: services.to_vec(), ..self.options(None)? };
         let project = compose_model::load(&options, &Disk(&|_| ()))?;
         print_warnings(&project.warnings);

@@ -11,6 +11,7 @@ use compose_core::HostOption;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kubectl::report;
+use kubectl::rollout::variables::key_name;
 use oci::ContainerConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -19,7 +20,7 @@ use crate::cluster::{Target, unless_forbidden};
 use crate::flags::RolloutArgs;
 use crate::origin::Origin;
 
-/// Annotation of an App with its [`Record`]. It is no part of a revision. The Secret [`Target::key_name`] has a copy,
+/// Annotation of an App with its [`Record`]. It is no part of a revision. The Secret [`key_name`] has a copy,
 /// for the time after `compose down`.
 pub const ANNOTATION: &str = "app.orlop.dev/last-deployment";
 
@@ -59,7 +60,7 @@ pub async fn store_copy(target: &Target, record: Option<&Record>) {
     let text = record.map(|record| json!(without_images(record)).to_string());
     let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": {ANNOTATION: text}}}));
 
-    let name = target.key_name();
+    let name = key_name(&target.name);
     if let Err(error) = target.client.patch::<Secret>(Some(&target.namespace), &name, &patch).await
         && !error.is_not_found()
     {
@@ -86,7 +87,7 @@ impl Record {
             return Self::of(app);
         }
 
-        let name = target.key_name();
+        let name = key_name(&target.name);
         let secret = unless_forbidden(target.client.get_opt::<Secret>(Some(&target.namespace), &name).await);
         let secret = secret.with_context(|| format!("cannot read the Secret {name}"))?.flatten();
         let text = secret.as_ref().and_then(|secret| secret.annotation(ANNOTATION));

@@ -127,11 +127,9 @@ impl Command<'_> {
         let state = target.state().await?;
         // A namespace from the project's name is usually production, also before its first deployment.
         let may_expire = session.namespace_given && (state.is_preview || !state.has_namespace);
-        ensure!(
-            may_expire || flags.ttl.is_none(),
-            "the namespace {} cannot become a preview; leave out --ttl, or name one that does not exist with -n",
-            target.namespace
-        );
+        let is_allowed = may_expire || flags.ttl.is_none();
+        let advice = "leave out --ttl, or name one that does not exist yet with -n";
+        ensure!(is_allowed, "the namespace {} cannot become a preview; {advice}", target.namespace);
         let mut record = Record::last(&target, state.app.as_ref()).await?;
         let service = self.selection.service;
         for warning in record.update(flags, &service.ports, service.variable_names()) {

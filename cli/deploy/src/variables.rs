@@ -8,7 +8,7 @@ use api_typed::app::App;
 use client::core::object::RestMapping;
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
-use compose_core::{Changes, Generator, Selected, Variables, host_variable, wildcard_domain};
+use compose_core::{Changes, Generator, Selected, Variables, host_variable, wildcard_domain, with_changes};
 use compose_model::{Options, Project};
 use k8s_openapi::api::core::v1::{Node, Secret};
 use kubectl::report;
@@ -35,7 +35,7 @@ pub async fn load(
     let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
     let disk = Disk(&track);
     let stored = read(target, state.app.as_ref()).await?;
-    options.overrides = stored.next();
+    options.overrides = with_changes(&stored.set, &stored.staged);
     state.running_variables = stored.running;
     let running = state.running_variables.clone().unwrap_or_default();
 

@@ -30,7 +30,7 @@ pub struct ConfigArgs {
 
 /// Runs `orlop compose config`.
 pub fn run(arguments: &ConfigArgs, project: &ProjectArgs) -> Result<()> {
-    let project = project.load_services(&arguments.selected).map_err(command_error)?;
+    let project = project.load(&arguments.selected).map_err(command_error)?;
     arguments.text(&project).lines().try_for_each(print_line)
 }
 

@@ -22,7 +22,7 @@ pub struct ConvertArgs {
 /// Runs `orlop compose convert`.
 pub fn run(arguments: &ConvertArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
     let text =
-        project.load().and_then(|project| arguments.manifests(&project, connection.namespace.as_deref()));
+        project.load(&[]).and_then(|project| arguments.manifests(&project, connection.namespace.as_deref()));
     text.map_err(command_error)?.lines().try_for_each(print_line)
 }
 
@@ -67,7 +67,7 @@ mod tests {
         std::fs::write(dir.path().join("compose.yaml"), compose).unwrap();
         std::fs::write(dir.path().join("c"), "abc").unwrap();
         let project = ProjectArgs { files: vec![dir.path().join("compose.yaml")], ..Default::default() };
-        let text = parse::<ConvertArgs>("--host a.org").manifests(&project.load().unwrap(), None).unwrap();
+        let text = parse::<ConvertArgs>("--host a.org").manifests(&project.load(&[]).unwrap(), None).unwrap();
         let objects = kubectl::yaml::parse(text.as_bytes()).unwrap();
         let kinds = Vec::from_iter(objects.iter().filter_map(|object| object["kind"].as_str()));
         assert!(

@@ -63,7 +63,7 @@ pub async fn run(arguments: &DownArgs, project: &ProjectArgs, connection: &Globa
     let namespace = session.namespace.as_str();
     let own = ListParams::all().labels(format!("{APP_LABEL}={name}"));
     let claims = session.client.list::<PersistentVolumeClaim>(Some(namespace), &own).await?.items;
-    let declared = if claims.is_empty() { None } else { declared_claims(app.as_ref(), || project.load()) };
+    let declared = if claims.is_empty() { None } else { declared_claims(app.as_ref(), || project.load(&[])) };
     let (deleted, kept): (Vec<_>, Vec<_>) =
         claims.iter().partition(|claim| arguments.reason_to_keep(claim, declared.as_ref()).is_none());
     if !deleted.is_empty() {

@@ -101,11 +101,6 @@ impl Stored {
         Ok(stored)
     }
 
-    /// Returns the variables that the next deployment gets.
-    pub fn next(&self) -> BTreeMap<String, String> {
-        with_changes(&self.set, &self.staged)
-    }
-
     /// Returns all variables, ordered by name.
     pub fn list(&self) -> Vec<Listed> {
         let mut all = BTreeMap::new();
