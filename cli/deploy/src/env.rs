@@ -167,7 +167,7 @@ async fn change(mut deployment: Deployment<'_>, changes: &Changes, stage: bool) 
         "app/{} is deployed from manifests, which have no variables; change those",
         target.name
     );
-    let stored = variables::read(target, state.app.as_ref()).await?;
+    let stored = Stored::read(&target.client, &target.namespace, &target.name, state.app.as_ref()).await?;
     for (name, value) in changes {
         let exists = stored.set.contains_key(name) || stored.staged.contains_key(name);
         ensure!(value.is_some() || exists, "{name} is not set in the cluster; nothing was changed");

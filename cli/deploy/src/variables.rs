@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use api_typed::app::App;
 use client::core::object::RestMapping;
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
@@ -19,11 +18,6 @@ use crate::draft::Deployment;
 use crate::project::{Disk, print_warnings};
 use crate::watch::Root;
 
-/// Reads the variables of an App.
-pub async fn read(target: &Target, app: Option<&App>) -> Result<Stored> {
-    Ok(Stored::read(&target.client, &target.namespace, &target.name, app).await?)
-}
-
 /// Loads a project with `load`, prints its warnings, and adds the variables of the next revision to the state.
 pub async fn load(
     deployment: &mut Deployment<'_>,
@@ -34,7 +28,7 @@ pub async fn load(
     let Deployment { target, state, flags, watcher, .. } = deployment;
     let track = |path: &Path| watcher.track(Root::File(path.to_owned()));
     let disk = Disk(&track);
-    let stored = read(target, state.app.as_ref()).await?;
+    let stored = Stored::read(&target.client, &target.namespace, &target.name, state.app.as_ref()).await?;
     options.overrides = with_changes(&stored.set, &stored.staged);
     state.running_variables = stored.running;
     let running = state.running_variables.clone().unwrap_or_default();
@@ -140,5 +134,6 @@ pub async fn store_copy(target: &Target) -> Result<()> {
     if Variables::secret_name(&app.spec).is_none() {
         return Ok(());
     }
-    write(target, &read(target, Some(&app)).await?, &Changes::new(), false).await
+    let stored = Stored::read(&target.client, &target.namespace, &target.name, Some(&app)).await?;
+    write(target, &stored, &Changes::new(), false).await
 }

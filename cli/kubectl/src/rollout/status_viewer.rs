@@ -22,6 +22,9 @@ pub struct Progress {
 pub fn of(kind: &str, object: &Value, revision: i64) -> Result<Progress> {
     match kind {
         "Deployment" => deployment(object, revision),
+        "DaemonSet" | "StatefulSet" if text_at(object, "/spec/updateStrategy/type") == "OnDelete" => {
+            message("rollout status is only available for RollingUpdate strategy type")
+        }
         "DaemonSet" => daemon_set(object),
         "StatefulSet" => stateful_set(object),
         _ if app::is_app(object) => {
@@ -107,9 +110,6 @@ fn observed_rollout(object: &Value, name: &str) -> Result<Progress> {
 
 fn daemon_set(object: &Value) -> Result<Progress> {
     let name = text_at(object, "/metadata/name");
-    if text_at(object, "/spec/updateStrategy/type") == "OnDelete" {
-        return message("rollout status is only available for RollingUpdate strategy type");
-    }
     if !is_observed(object) {
         return waiting("Waiting for daemon set spec update to be observed...".to_owned());
     }
@@ -130,9 +130,6 @@ fn daemon_set(object: &Value) -> Result<Progress> {
 }
 
 fn stateful_set(object: &Value) -> Result<Progress> {
-    if text_at(object, "/spec/updateStrategy/type") == "OnDelete" {
-        return message("rollout status is only available for RollingUpdate strategy type");
-    }
     if !is_observed(object) {
         return waiting("Waiting for statefulset spec update to be observed...".to_owned());
     }
