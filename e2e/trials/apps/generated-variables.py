@@ -26,6 +26,9 @@ def check(t):
     t.want(first.startswith('early ') and len(first) == len('early ') + 32, first)
     t.want(a.get(t) == (200, 'http://' + a.host(t)), a.get(t))
 
+    done = a.deployed(t, env={'SERVICE_PASSWORD_DB_ROOT': 'mine'})
+    t.want('shell is ignored' in done.text and a.shell(t, 'web', 'echo $WORD $PASSWORD') == first, done)
+
     done = a.orlop(t, 'compose', 'down')
     t.want(not done.code, done)
     a.deployed(t)
