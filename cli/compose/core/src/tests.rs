@@ -140,8 +140,9 @@ fn check_case(text: &str, lines: &str) -> Vec<String> {
     let diagnostics = refusals.chain(outcome.translation.warnings.iter().map(|it| ("warning", it)));
     let mut unexpected: Vec<String> =
         diagnostics.map(|(word, it)| format!("{word} {}: {}", it.location.line, it.message)).collect();
-    let mut problems: Vec<String> =
-        outcome.translation.spec.validate().err().iter().map(ToString::to_string).collect();
+    // The spec of a refused project is never used.
+    let invalid = outcome.translation.spec.validate().err().filter(|_| outcome.refusals.is_empty());
+    let mut problems: Vec<String> = invalid.iter().map(ToString::to_string).collect();
     for line in lines {
         let words: Vec<&str> = line.splitn(3, ' ').collect();
         if let Some((kind, name)) = words[0].split_once('/') {
