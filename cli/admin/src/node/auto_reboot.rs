@@ -78,12 +78,20 @@ async fn enable(arguments: &EnableArgs) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn flags_give_the_window() {
+#[cfg(test)]
+mod tests {
     use clap::FromArgMatches as _;
 
-    let words = ["enable", "--window", "Sun 03:00-05:00", "--time-zone", "Asia/Tokyo", "--yes"];
-    let matches = EnableArgs::augment_args(clap::Command::new("enable")).get_matches_from(words);
-    let flags = EnableArgs::from_arg_matches(&matches).unwrap();
-    assert_eq!((&*flags.window, &*flags.time_zone, flags.yes), (words[2], words[4], true));
+    use super::*;
+
+    #[test]
+    fn flags_give_the_next_window() {
+        let words = ["enable", "--window", "Sun 03:00-05:00", "--time-zone", "Asia/Tokyo"];
+        let matches = EnableArgs::augment_args(clap::Command::new("enable")).get_matches_from(words);
+        let EnableArgs { window, time_zone, .. } = EnableArgs::from_arg_matches(&matches).unwrap();
+        let since = "2026-01-01T00:00:00Z".parse().unwrap();
+
+        let (start, _) = Settings { window, time_zone, since }.next_window(since).unwrap();
+        assert_eq!(start.to_string(), "2026-01-03T18:00:00Z");
+    }
 }
