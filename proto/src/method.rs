@@ -1,10 +1,13 @@
-//! Calls to the gRPC services of plugins and containers.
+//! Calls to the gRPC services of plugins and containers, and calls from plugins.
 
 use std::marker::PhantomData;
 
 use prost::Message;
+use tonic::body::Body;
 use tonic::client::Grpc;
+use tonic::codegen::http;
 use tonic::codegen::http::uri::PathAndQuery;
+use tonic::server::UnaryService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -43,6 +46,21 @@ impl<Q: Message + 'static, R: Message + Default + 'static> Method<Q, R> {
         let mut client = ready_client(channel).await?;
         let path = PathAndQuery::from_static(self.path);
         client.server_streaming(request, path, ProstCodec::<Q, R>::default()).await
+    }
+}
+
+impl<Q: Message + Default + 'static, R: Message + 'static> Method<Q, R> {
+    /// Responds to a call of this method with the result of `service`, and to any other call with `Unimplemented`.
+    pub async fn serve(
+        self,
+        request: http::Request<Body>,
+        service: impl UnaryService<Q, Response = R>,
+    ) -> http::Response<Body> {
+        if request.uri().path() != self.path {
+            return Status::unimplemented("").into_http();
+        }
+        let mut server = tonic::server::Grpc::new(ProstCodec::<R, Q>::default());
+        server.unary(service, request).await
     }
 }
 

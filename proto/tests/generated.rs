@@ -7,8 +7,6 @@ use std::path::Path;
 
 /// Packages of plugins and probes. They get a constant for each method instead of a client.
 const FOREIGN_PACKAGES: [&str; 4] = ["csi.v1", "grpc.health.v1", "pluginregistration", "v1beta1"];
-/// The only service of those packages that Orlop serves.
-const SERVED: &str = "v1beta1.Registration";
 
 /// Returns the `Method` constant of a method. `types` are the full names of its request and response.
 fn method_constant(service: &str, method: &str, types: [&str; 2]) -> String {
@@ -44,7 +42,7 @@ fn check(proto: &str, package: &str, file: &str) {
                 constants.push_str(&method_constant(&service_name, method.name(), types));
             }
         }
-        services.retain(|service| format!("{package}.{}", service.name()) == SERVED);
+        services.clear();
     }
 
     // Use `Bytes` for the data of snapshots and values, so that it is not copied.

@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::service::TowerToHyperService;
-use proto::device_plugin::registration_server::{Registration, RegistrationServer};
 use proto::device_plugin::{
-    Empty, GET_DEVICE_PLUGIN_OPTIONS, LIST_AND_WATCH, ListAndWatchResponse, RegisterRequest,
+    Empty, GET_DEVICE_PLUGIN_OPTIONS, LIST_AND_WATCH, ListAndWatchResponse, REGISTER, RegisterRequest,
 };
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
 use super::{CALL_TIMEOUT, DeviceManager, Plugin};
@@ -41,18 +41,6 @@ enum InvalidRegistration {
     ResourceName(String),
     #[error("endpoint {0:?} must be the name of a socket next to {SOCKET}")]
     Endpoint(String),
-}
-
-/// Passes valid registrations on to [`serve`].
-struct RegistrationService(mpsc::UnboundedSender<RegisterRequest>);
-
-#[tonic::async_trait]
-impl Registration for RegistrationService {
-    async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
-        validate(request.get_ref()).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.0.send(request.into_inner()).map_err(|_| Status::unavailable("the agent is stopping"))?;
-        Ok(Response::new(Empty {}))
-    }
 }
 
 /// Accepts the registrations of plugins with sockets in `dir`, and follows their devices. Returns only with an error.
@@ -93,12 +81,29 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
 }
 
 async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<RegisterRequest>) {
-    let service = TowerToHyperService::new(RegistrationServer::new(RegistrationService(registered)));
+    let registration = tower::service_fn(move |request: Request<RegisterRequest>| {
+        std::future::ready(register(request.into_inner(), &registered))
+    });
+    let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
+        let response = REGISTER.serve(request.map(Body::new), registration.clone());
+        async move { Ok::<_, Infallible>(response.await) }
+    });
+
     if let Err(error) =
         http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await
     {
         tracing::debug!(%error, "the connection of a device plugin has failed");
     }
+}
+
+/// Passes a valid registration on to [`serve`].
+fn register(
+    request: RegisterRequest,
+    registered: &mpsc::UnboundedSender<RegisterRequest>,
+) -> Result<Response<Empty>, Status> {
+    validate(&request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    registered.send(request).map_err(|_| Status::unavailable("the agent is stopping"))?;
+    Ok(Response::new(Empty {}))
 }
 
 fn validate(
