@@ -1,4 +1,4 @@
-//! Calls to the gRPC services of plugins and containers, and calls from plugins.
+//! Calls to the gRPC services of plugins, containers and the tunnel, and calls from plugins.
 
 use std::marker::PhantomData;
 
@@ -9,7 +9,7 @@ use tonic::codegen::http;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::server::UnaryService;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{IntoStreamingRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 /// Method of a gRPC service, with the types of its request and its response.
@@ -46,6 +46,20 @@ impl<Q: Message + 'static, R: Message + Default + 'static> Method<Q, R> {
         let mut client = ready_client(channel).await?;
         let path = PathAndQuery::from_static(self.path);
         client.server_streaming(request, path, ProstCodec::<Q, R>::default()).await
+    }
+
+    /// Calls a method that has a stream of messages in each direction.
+    ///
+    /// # Errors
+    /// If the connection fails, or the server responds with an error.
+    pub async fn exchange(
+        self,
+        channel: &Channel,
+        request: impl IntoStreamingRequest<Message = Q>,
+    ) -> Result<Response<Streaming<R>>, Status> {
+        let mut client = ready_client(channel.clone()).await?;
+        let path = PathAndQuery::from_static(self.path);
+        client.streaming(request.into_streaming_request(), path, ProstCodec::<Q, R>::default()).await
     }
 }
 

@@ -7,6 +7,8 @@ use std::path::Path;
 
 /// Packages of plugins and probes. They get a constant for each method instead of a client.
 const FOREIGN_PACKAGES: [&str; 4] = ["csi.v1", "grpc.health.v1", "pluginregistration", "v1beta1"];
+/// Package of the tunnel. It also gets the constants instead of a client, and keeps its server.
+const TUNNEL_PACKAGE: &str = "orlop.tunnel.v1";
 
 /// Returns the `Method` constant of a method. `types` are the full names of its request and response.
 fn method_constant(service: &str, method: &str, types: [&str; 2]) -> String {
@@ -32,8 +34,9 @@ fn check(proto: &str, package: &str, file: &str) {
     fs::create_dir_all(&out).expect("a directory");
 
     let is_foreign = FOREIGN_PACKAGES.contains(&package);
+    let has_constants = is_foreign || package == TUNNEL_PACKAGE;
     let mut constants = String::new();
-    if is_foreign {
+    if has_constants {
         let services = &mut files.file.last_mut().expect("a file").service;
         for service in services.iter() {
             let service_name = format!("{package}.{}", service.name());
@@ -42,12 +45,14 @@ fn check(proto: &str, package: &str, file: &str) {
                 constants.push_str(&method_constant(&service_name, method.name(), types));
             }
         }
-        services.clear();
+        if is_foreign {
+            services.clear();
+        }
     }
 
     // Use `Bytes` for the data of snapshots and values, so that it is not copied.
     let builder = tonic_prost_build::configure().bytes(".orlop.peer.v1").bytes(".etcdserverpb");
-    let builder = builder.build_client(!is_foreign);
+    let builder = builder.build_client(!has_constants);
     // The node agent's maps are ordered.
     let builder = builder.btree_map(".csi.v1").btree_map(".v1beta1").btree_map(".dra");
     builder.out_dir(&out).compile_fds(files).expect("generated code");
