@@ -12,6 +12,7 @@ use apiserver_core::restored_cluster::Origin;
 use apiserver_core::revocation::Revocation;
 use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
+use hosthttp::rare_event;
 use http::{Method, Request, Response, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -36,7 +37,6 @@ use crate::sessions::{self, CredentialKind, Session};
 use crate::tls::ClientChain;
 use crate::tunnel;
 use crate::unauthenticated::{UnauthenticatedConnection, UnauthenticatedConnections};
-use crate::wakeup::poll_when_woken;
 use crate::{other_clusters, peer_tls, relay, tls};
 
 /// Maximum size of the request headers.
@@ -358,7 +358,7 @@ impl ConnectionAcceptor {
         // A client that connects during the shutdown is about to send a request: serve one request before closing.
         let is_stopping = self.state.stop.is_cancelled();
         // A client whose certificate was revoked must connect again, to present its next one.
-        let closing = poll_when_woken(Box::pin(async {
+        let closing = rare_event::wait(Box::pin(async {
             tokio::select! {
                 () = self.state.shutdown_delay_over() => {}
                 () = sessions::revoked(session) => {}

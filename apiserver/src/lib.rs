@@ -49,7 +49,6 @@ mod tls;
 pub mod tunnel;
 mod unauthenticated;
 mod upgrades;
-mod wakeup;
 mod watch_hub;
 mod webhook_client;
 mod worker_pool;

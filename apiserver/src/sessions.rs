@@ -9,6 +9,7 @@ use apiserver_core::revocation::{Revocation, Token};
 use apiserver_core::{RequestInfo, User, storage_keys};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use hosthttp::rare_event;
 use http::{HeaderMap, Response, StatusCode};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
@@ -20,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use crate::http_response::failure;
 use crate::response_body::{BodyError, ServerBody};
 use crate::tls::ClientChain;
-use crate::wakeup::poll_when_woken;
 
 /// Token that is cancelled when the access is revoked. The access is checked for as long as a clone exists.
 ///
@@ -101,7 +101,7 @@ impl Sessions {
 /// Completes when the access of a session is revoked; never without a session.
 pub(crate) fn revoked(session: Option<Session>) -> BoxFuture<'static, ()> {
     match session {
-        Some(session) => Box::pin(poll_when_woken(Box::pin(async move { session.cancelled().await }))),
+        Some(session) => Box::pin(rare_event::wait(Box::pin(async move { session.cancelled().await }))),
         None => Box::pin(std::future::pending()),
     }
 }

@@ -15,6 +15,7 @@ use gateway_core::proxy_protocol::{self, Parsed};
 use gateway_core::retry::{Outcome, Retries};
 use gateway_core::router::VirtualHost;
 use gateway_core::watchdog::{CHECK_INTERVAL, Verdict, Watchdog};
+use hosthttp::rare_event;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -33,7 +34,7 @@ use crate::state::{Client, ConnectionGuard, State};
 use crate::tcp::{self, Stream};
 use crate::tls::frontend::acme_config;
 use crate::write_batch::BatchedStream;
-use crate::{BoxError, rare_event, request};
+use crate::{BoxError, request};
 
 /// Maximum time for the header of the PROXY protocol and the TLS handshake together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -24,7 +24,6 @@ mod hold;
 mod last_error;
 mod metrics;
 mod passwords;
-mod rare_event;
 mod rate_limits;
 mod request;
 mod request_body;

@@ -2,6 +2,7 @@
 
 mod client;
 mod connection;
+pub mod rare_event;
 mod tls;
 
 pub use client::{build_with_optional_roots, builder};

@@ -1,7 +1,7 @@
 //! Waits for a rare event in a task that is often woken for other reasons.
 //!
-//! A task polls all that it waits for each time it is woken. For a connection that is twice in each request, and polling
-//! a `CancellationToken` takes two locks.
+//! A task polls all that it waits for each time it is woken. For a connection that is twice in each request, for a watch
+//! once for each event, and polling a `CancellationToken` takes two locks.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -23,7 +23,7 @@ impl Wake for Signal {
 }
 
 /// Waits for `event`, and polls it again only when it has itself woken the task.
-pub(crate) async fn wait<F: Future>(event: F) -> F::Output {
+pub async fn wait<F: Future>(event: F) -> F::Output {
     let mut event = pin!(event);
     let mut signal: Option<Arc<Signal>> = None;
     poll_fn(|cx| {
@@ -43,6 +43,8 @@ pub(crate) async fn wait<F: Future>(event: F) -> F::Output {
 mod tests {
     use std::cell::Cell;
 
+    use futures::poll;
+    use parking_lot::Mutex;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
@@ -64,5 +66,26 @@ mod tests {
         token.cancel();
         assert_eq!(tasks.map(|task| task.is_woken.load(Ordering::Acquire)), [false, true]);
         assert_eq!(poll(1), Poll::Ready(()));
+    }
+
+    #[tokio::test]
+    async fn future_is_polled_only_after_it_has_woken() {
+        let test = tokio::spawn(async {
+            let wakers: Mutex<Vec<Waker>> = Mutex::default();
+            let record = poll_fn(|context| {
+                wakers.lock().push(context.waker().clone());
+                Poll::<()>::Pending
+            });
+            let mut future = Box::pin(wait(record));
+
+            assert!(poll!(future.as_mut()).is_pending());
+            assert!(poll!(future.as_mut()).is_pending());
+            assert_eq!(wakers.lock().len(), 1);
+
+            wakers.lock()[0].wake_by_ref();
+            assert!(poll!(future.as_mut()).is_pending());
+            assert_eq!(wakers.lock().len(), 2);
+        });
+        test.await.unwrap();
     }
 }
