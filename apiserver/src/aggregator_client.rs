@@ -19,7 +19,6 @@ use crate::pki::CertificateAuthority;
 use crate::response_body::{BodyError, ServerBody};
 use crate::tunnel::TunnelRegistry;
 use crate::webhook_client::connector::WebhookConnector;
-use crate::webhook_client::error_chain;
 
 /// Connection pools by the name of the APIService.
 #[derive(Default)]
@@ -48,7 +47,7 @@ impl AggregatorClients {
         let client = self.client(ca, tunnels, &forwarded)?;
         let mut request = Request::builder().method(method).uri(forwarded.url).body(body)?;
         *request.headers_mut() = forwarded.headers;
-        client.request(request).await.map_err(|error| error_chain(&error).into())
+        client.request(request).await.map_err(|error| hosthttp::with_causes(&error).into())
     }
 
     fn client(

@@ -82,7 +82,7 @@ impl WebhookClients {
         let (status, body) = response
             .await
             .map_err(|_| failed("context deadline exceeded".to_owned()))?
-            .map_err(|error| failed(error_chain(&*error)))?;
+            .map_err(|error| failed(hosthttp::with_causes(&*error)))?;
         match status.is_success() {
             true => call.read(&uid, &body),
             false => Err(WebhookError::Call(error_message(status, &body))),
@@ -134,21 +134,6 @@ impl WebhookClients {
         clients.insert(key, pool.clone());
         Ok(pool)
     }
-}
-
-/// Returns an error with its causes.
-pub(crate) fn error_chain(error: &(dyn Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let next = error.to_string();
-        // Some errors already contain the text of their cause.
-        if !text.contains(&next) {
-            text = format!("{text}: {next}");
-        }
-        cause = error.source();
-    }
-    text
 }
 
 /// Returns the message of an error response, in the wording of Kubernetes' clients.

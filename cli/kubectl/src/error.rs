@@ -1,6 +1,7 @@
 //! Errors of client commands, printed with kubectl's wording.
 
 use client::core::error::plain_text;
+use hosthttp::with_causes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 
 /// Error of a client command.
@@ -131,21 +132,6 @@ fn stream_text(error: &kube::Error) -> String {
         }
         other => with_causes(other),
     })
-}
-
-/// Returns an error with its causes. Skips causes whose text is already contained.
-pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let cause_text = error.to_string();
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        cause = error.source();
-    }
-    text
 }
 
 /// Formats an error status like kubectl: field errors as a list, everything else in one line.

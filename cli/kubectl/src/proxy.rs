@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
 use super::client_config::{CliSession, GlobalArgs};
-use super::error::{Error, Result, with_causes};
+use super::error::{Error, Result};
 use super::printers::print_line;
 use crate::help::examples;
 
@@ -206,7 +206,7 @@ impl Proxy {
             match self.client.send(Request::from_parts(parts, kube::client::Body::from(body))).await {
                 Ok(response) => response,
                 Err(error) => {
-                    let reason = format!("error while proxying request: {}", with_causes(&error));
+                    let reason = format!("error while proxying request: {}", hosthttp::with_causes(&error));
                     report!("{reason}");
                     return text(StatusCode::BAD_GATEWAY, &reason);
                 }

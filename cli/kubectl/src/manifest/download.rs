@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::error::{Error, Result, message, with_causes};
+use hosthttp::with_causes;
+
+use crate::error::{Error, Result, message};
 
 /// Maximum time to connect, and between two parts of the response.
 const TIMEOUT: Duration = Duration::from_secs(30);
