@@ -6,10 +6,9 @@
 //! with them, an upgraded agent replaces the running process.
 
 use std::fs::File;
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io;
 use std::net::TcpListener;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,10 +17,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use gateway_core::error_counts::{Query, Report};
 use gateway_core::model::Config;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags, recvmsg, sendmsg,
-};
+use hostnet::descriptors;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
@@ -100,7 +96,7 @@ impl Channel {
         }
         self.0.write_all(&json).await?;
         for socket in sockets {
-            self.0.async_io(Interest::WRITABLE, || send_descriptor(self.0.as_fd(), *socket)).await?;
+            self.0.async_io(Interest::WRITABLE, || descriptors::send(&self.0, &[0], &[*socket])).await?;
         }
         Ok(())
     }
@@ -115,9 +111,11 @@ impl Channel {
         self.0.read_exact(&mut json).await?;
         let mut sockets = Vec::new();
         for _ in 0..count {
-            sockets.push(
-                self.0.async_io(Interest::READABLE, || receive_descriptor(self.0.as_fd())).await?.into(),
-            );
+            let receive = || descriptors::receive(&self.0, &mut [0]);
+            let (_, mut received) = self.0.async_io(Interest::READABLE, receive).await?;
+            let socket =
+                received.pop().ok_or_else(|| io::Error::other("a socket is missing from the message"))?;
+            sockets.push(socket.into());
         }
         Ok((serde_json::from_slice(&json)?, sockets))
     }
@@ -127,26 +125,6 @@ impl Channel {
         // Data, the end of the stream and errors all mean that the connection is unusable.
         let _ = self.0.read_u8().await;
     }
-}
-
-fn send_descriptor(channel: BorrowedFd<'_>, descriptor: BorrowedFd<'_>) -> io::Result<()> {
-    let descriptors = [descriptor];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = SendAncillaryBuffer::new(&mut space);
-    ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
-    sendmsg(channel, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::NOSIGNAL)?;
-    Ok(())
-}
-
-fn receive_descriptor(channel: BorrowedFd<'_>) -> io::Result<OwnedFd> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(channel, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
-    let descriptor = ancillary.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
-        _ => None,
-    });
-    descriptor.ok_or_else(|| io::Error::other("a socket is missing from the message"))
 }
 
 // === impl SocketDir ===

@@ -4,6 +4,7 @@
 //! Kubernetes.
 
 pub mod arp;
+pub mod descriptors;
 pub mod firewall;
 pub mod icmp;
 pub mod ipv4;

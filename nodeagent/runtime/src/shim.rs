@@ -36,7 +36,7 @@ use std::process::ExitCode;
 
 pub(crate) use mount_points::check_proc_mount;
 pub(crate) use syscalls::kill_if_running;
-pub use syscalls::{send_fds, start_time as sys_start_time};
+pub use syscalls::start_time as sys_start_time;
 pub use user_namespace::UserNamespace;
 
 /// First arguments of the zygote process.

@@ -5,8 +5,7 @@
 //! it gets a byte back. This must stay compatible between versions: each agent replaces the process of the previous one.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, IoSlice, IoSliceMut, Read, Write};
-use std::mem::MaybeUninit;
+use std::io::{self, Read, Write};
 use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
@@ -16,12 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use hostnet::descriptors;
 use proxy::dns::{DNS_LISTEN_PORT, DnsSockets};
 use runtime::cgroup::CgroupManager;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags,
-};
 use tokio::process::{Child, Command};
 use tracing::warn;
 
@@ -154,28 +150,13 @@ impl SocketHolder {
 fn take_over(dir: &Path, address: IpAddr) -> io::Result<(DnsSockets, (UnixListener, UnixStream))> {
     let connection = with_address(dir, |address| UnixStream::connect(address))?;
     connection.set_read_timeout(Some(TAKEOVER_TIMEOUT))?;
-    let [udp, tcp, listener] = receive(&connection)?;
+    let (_, received) = descriptors::receive(&connection, &mut [0])?;
+    let [udp, tcp, listener] = <[OwnedFd; 3]>::try_from(received).map_err(|_| io::ErrorKind::InvalidData)?;
     let sockets = DnsSockets { udp: udp.into(), tcp: tcp.into() };
     if sockets.udp.local_addr()?.ip() != address {
         return Err(io::ErrorKind::AddrNotAvailable.into());
     }
     Ok((sockets, (listener.into(), connection)))
-}
-
-fn receive(connection: &UnixStream) -> io::Result<[OwnedFd; 3]> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    rustix::net::recvmsg(
-        connection,
-        &mut [IoSliceMut::new(&mut [0])],
-        &mut ancillary,
-        RecvFlags::CMSG_CLOEXEC,
-    )?;
-    let descriptors = ancillary.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(descriptors) => Some(Vec::from_iter(descriptors)),
-        _ => None,
-    });
-    descriptors.unwrap_or_default().try_into().map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
 /// Runs `orlop internal dns-sockets`, until an agent has started its successor.
@@ -189,14 +170,10 @@ pub fn hold() -> io::Result<()> {
 }
 
 fn hand_over(udp: &impl AsFd, tcp: &impl AsFd, listener: &UnixListener) -> io::Result<()> {
-    let descriptors = [udp.as_fd(), tcp.as_fd(), listener.as_fd()];
+    let sockets = [udp.as_fd(), tcp.as_fd(), listener.as_fd()];
     loop {
         let (mut connection, _) = listener.accept()?;
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
-        let mut ancillary = SendAncillaryBuffer::new(&mut space);
-        ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
-        let sent =
-            rustix::net::sendmsg(&connection, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::NOSIGNAL);
+        let sent = descriptors::send(&connection, &[0], &sockets);
         if sent.is_ok() && connection.read_exact(&mut [0]).is_ok() {
             return Ok(());
         }

@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use cri::RuntimeError;
+use hostnet::descriptors;
 use nix::sys::socket::sockopt::ReceiveTimeout;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, setsockopt, socketpair};
 use nix::sys::time::{TimeVal, TimeValLike};
@@ -21,7 +22,7 @@ use tokio::net::UnixStream;
 
 use crate::LOW_MEMORY_MALLOC_CONF;
 use crate::shim::protocol::{self, FrameType, ParseResult};
-use crate::shim::{ARGV, bundle, executable, send_fds, zygote};
+use crate::shim::{ARGV, bundle, executable, zygote};
 
 /// Maximum time in seconds until the zygote has started a process.
 const ZYGOTE_TIMEOUT_SECONDS: i64 = 30;
@@ -77,7 +78,7 @@ impl ZygoteClient {
         let mut message = vec![kind];
         let paths: Vec<&[u8]> = paths.iter().map(|path| path.as_os_str().as_bytes()).collect();
         message.extend(paths.join(&0));
-        let fds: Vec<_> = listener.iter().map(|listener| listener.as_raw_fd()).collect();
+        let fds: Vec<_> = listener.into_iter().map(AsFd::as_fd).collect();
         let mut slot = self.running.lock();
         let mut buffer = [0u8; 256];
         for is_retry in [false, true] {
@@ -85,7 +86,7 @@ impl ZygoteClient {
                 Some(running) => running,
                 None => self.spawn()?,
             };
-            let sent = send_fds(running.socket.as_fd(), &message, &fds);
+            let sent = descriptors::send(&running.socket, &message, &fds);
             let response = sent.and_then(|()| {
                 recv(running.socket.as_raw_fd(), &mut buffer, MsgFlags::empty()).map_err(io::Error::from)
             });

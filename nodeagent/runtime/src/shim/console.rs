@@ -2,13 +2,14 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
+use hostnet::descriptors;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 use super::mounts;
-use super::syscalls::{self, check};
+use super::syscalls::check;
 
 /// Opens a new PTY, makes it the standard streams, and sends its master to the shim. With `mount_console`, it also
 /// becomes `/dev/console`. `size` is columns and rows.
@@ -44,7 +45,7 @@ pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io:
         let _ = attach_console(&slave);
     }
     // SAFETY: the socket was opened by the shim and stays open until exec.
-    syscalls::send_fds(unsafe { BorrowedFd::borrow_raw(socket) }, b"t", &[master.as_raw_fd()])?;
+    descriptors::send(unsafe { BorrowedFd::borrow_raw(socket) }, b"t", &[master.as_fd()])?;
     for fd in 0..3 {
         // SAFETY: dup2 of a descriptor that we own onto a standard stream.
         check(unsafe { libc::dup2(slave.as_raw_fd(), fd) })?;

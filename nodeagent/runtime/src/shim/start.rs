@@ -8,11 +8,12 @@ mod error;
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use hostnet::descriptors;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::syscall::syscall::SyscallType;
@@ -81,9 +82,8 @@ impl ContainerIo {
     /// With a TTY, receives the PTY master. A process sends it before its program runs.
     pub fn with_pty_master(mut self) -> Result<ContainerIo, StartError> {
         let Some(socket) = self.console_socket.take() else { return Ok(self) };
-        let mut byte = [0u8; 1];
-        let (_, master) = syscalls::receive_fd(socket.as_fd(), &mut byte).map_err(StartError::Streams)?;
-        let master = master.ok_or(StartError::NoPtyMaster)?;
+        let (_, mut received) = descriptors::receive(&socket, &mut [0]).map_err(StartError::Streams)?;
+        let master = received.pop().ok_or(StartError::NoPtyMaster)?;
         let clone = master.try_clone().and_then(|clone| syscalls::set_nonblocking(&clone).map(|()| clone));
         self.stdin = Some(clone.map_err(StartError::Streams)?);
         self.stdout = Some(master);

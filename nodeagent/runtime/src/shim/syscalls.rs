@@ -1,7 +1,7 @@
 //! Wrappers of system calls that the shim's modules share.
 
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::time::Instant;
 
@@ -164,33 +164,6 @@ pub fn join_cgroup(dir: &Path) -> io::Result<()> {
     let tasks = dir.join("tasks");
     let file = if tasks.exists() { tasks } else { dir.join("cgroup.procs") };
     std::fs::OpenOptions::new().write(true).open(file)?.write_all(b"0")
-}
-
-/// Sends file descriptors and data over a Unix socket.
-pub fn send_fds(socket: BorrowedFd<'_>, bytes: &[u8], fds: &[RawFd]) -> io::Result<()> {
-    use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
-    let iov = [io::IoSlice::new(bytes)];
-    let control = [ControlMessage::ScmRights(fds)];
-    sendmsg::<()>(socket.as_raw_fd(), &iov, &control, MsgFlags::MSG_NOSIGNAL, None)?;
-    Ok(())
-}
-
-/// Receives data and at most one file descriptor from a Unix socket. Zero bytes mean that the peer has closed it.
-pub fn receive_fd(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<(usize, Option<OwnedFd>)> {
-    use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
-    let mut space = nix::cmsg_space!([RawFd; 1]);
-    let mut iov = [io::IoSliceMut::new(buffer)];
-    let message = recvmsg::<()>(socket.as_raw_fd(), &mut iov, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-    let mut received = None;
-    for control in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(fds) = control {
-            for fd in fds {
-                // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
-                received = Some(unsafe { OwnedFd::from_raw_fd(fd) });
-            }
-        }
-    }
-    Ok((message.bytes, received))
 }
 
 /// Sets the loopback interface of the current network namespace up.

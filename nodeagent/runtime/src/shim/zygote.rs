@@ -2,11 +2,13 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+use hostnet::descriptors;
 
 use super::fork::{self, Fork};
 use super::{credentials, pause, server, syscalls};
@@ -38,9 +40,9 @@ pub fn run(cgroups: impl Iterator<Item = OsString>) -> ExitCode {
             n if n < 0 => continue,
             _ => {}
         }
-        let (length, listener) = match syscalls::receive_fd(agent.as_fd(), &mut buffer) {
+        let (length, listener) = match descriptors::receive(&agent, &mut buffer) {
             Ok((0, _)) | Err(_) => return ExitCode::SUCCESS,
-            Ok(received) => received,
+            Ok((length, mut received)) => (length, received.pop()),
         };
         let Some((&kind, arguments)) = buffer[..length].split_first() else { continue };
         if let Err(error) = &prepared {
