@@ -26,8 +26,6 @@ mod cluster_commands;
 mod completion;
 #[cfg(runs_clusters)]
 mod container_init;
-#[cfg(test)]
-mod flag_coverage;
 mod help;
 mod image_commands;
 #[cfg(runs_clusters)]
@@ -151,5 +149,4 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 #[cfg(test)]
-#[cfg(runs_clusters)]
-mod reference;
+mod tests;

@@ -8,7 +8,7 @@ use clap::{Arg, Command, CommandFactory as _};
 /// Root folder of the workspace.
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// This file, whose examples do not count.
-const OWN_FILE: &str = "orlop/src/flag_coverage.rs";
+const OWN_FILE: &str = "orlop/src/tests/flag_coverage.rs";
 
 /// Returns the part of a file that is test code. `path` is relative to the workspace.
 ///
