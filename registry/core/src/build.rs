@@ -47,32 +47,26 @@ pub struct BuildSpec {
 }
 
 /// Progress and result of a build.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct BuildStatus {
     /// How far the build is.
     pub phase: Phase,
     /// The node that runs the build.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// The pod in which the steps run.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_name: Option<String>,
     /// When the build started.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
     /// When the build finished.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub completion_time: Option<Timestamp>,
     /// When the server that relays the build last showed that it is alive. A build fails if this stays the same for
     /// 60 seconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub renew_time: Option<Timestamp>,
     /// Digest of the manifest that was built.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<Digest>,
     /// Why the build failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
 }
 
@@ -93,16 +87,15 @@ pub enum Phase {
 }
 
 /// Why a build failed.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failure {
     /// What failed.
     pub message: String,
     /// Line of the Dockerfile, starting at 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub line: Option<u32>,
     /// Text of the instruction.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub instruction: Option<String>,
     /// The last lines that the instruction printed. Empty if the build has secrets.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -47,36 +47,31 @@ pub struct ImageSpec {
 }
 
 /// Content of a repository.
+#[serde_with::apply(_ => #[serde(skip_serializing_if = "oci::is_default")])]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ImageStatus {
     /// The manifest of each tag.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, Digest>,
     /// The tags that builds have set, oldest first. A tag that is neither here nor in `pushed_tags` does not expire.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub built_tags: Vec<String>,
     /// The tags that clients have pushed, oldest first.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pushed_tags: Vec<String>,
     /// Manifests and indexes. Each is also in `blobs`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub manifests: BTreeMap<Digest, ManifestEntry>,
     /// All content that can be read through this repository.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub blobs: BTreeMap<Digest, BlobEntry>,
     /// The newest tags, for a table column: `v3,v2,v1 + 4 more`.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub tag_list: String,
     /// Size of all blobs, for a table column: `12.3MB`.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub size: String,
     /// [`REPLICATED`] and [`AVAILABLE`], as `metav1.Condition`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Value>,
 }
 
 /// What the registry knows of a manifest without reading it.
+#[serde_with::skip_serializing_none]
+#[serde_with::apply(Vec => #[serde(skip_serializing_if = "Vec::is_empty")])]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ManifestEntry {
@@ -85,25 +80,19 @@ pub struct ManifestEntry {
     /// Size of the manifest itself in bytes.
     pub size: u64,
     /// The configuration, followed by the layers that the repository has.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub blobs: Vec<Digest>,
     /// The manifests of an index.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub children: Vec<Digest>,
     /// The manifest that this one refers to.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub subject: Option<Digest>,
     /// Type of the artifact, for the referrers API.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub artifact_type: Option<String>,
     /// Annotations of a manifest with a subject, for the referrers API.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
     /// Platform of a container image, such as `linux/amd64`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub platform: Option<String>,
     /// The images of the namespace that its build has read, as `REPOSITORY:TAG` or `REPOSITORY:DIGEST`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub bases: Vec<String>,
     /// When the manifest was last pushed.
     pub push_time: Timestamp,

@@ -43,74 +43,59 @@ pub struct ConfigFile<C = ContainerConfig> {
 }
 
 /// Defaults for containers of an image.
+#[serde_with::apply(_ => #[serde(skip_serializing_if = "is_default", deserialize_with = "nullable")])]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ContainerConfig {
     /// User and group, as names or ids.
-    #[serde(skip_serializing_if = "String::is_empty", deserialize_with = "nullable")]
     pub user: String,
     /// Ports as `NUMBER/PROTOCOL`. The values have no meaning.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "nullable")]
     pub exposed_ports: BTreeMap<String, Value>,
     /// Environment as `NAME=value`.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub env: Vec<String>,
     /// The program and its first arguments.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub entrypoint: Vec<String>,
     /// Arguments of the entrypoint, or the command if there is no entrypoint.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub cmd: Vec<String>,
     /// Directories declared with `VOLUME`. The values have no meaning.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "nullable")]
     pub volumes: BTreeMap<String, Value>,
     /// Working directory.
-    #[serde(skip_serializing_if = "String::is_empty", deserialize_with = "nullable")]
     pub working_dir: String,
     /// Labels of the image.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "nullable")]
     pub labels: BTreeMap<String, String>,
     /// Signal that requests a graceful stop.
-    #[serde(skip_serializing_if = "String::is_empty", deserialize_with = "nullable")]
     pub stop_signal: String,
     /// Whether the command is a single, escaped command line. Only Windows uses it.
-    #[serde(skip_serializing_if = "is_default", deserialize_with = "nullable")]
     pub args_escaped: bool,
     /// How to check that a container is healthy.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub healthcheck: Option<HealthConfig>,
     /// Instructions that run when the image is the base of a build.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub on_build: Vec<String>,
     /// Shell for commands in shell form.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub shell: Vec<String>,
     /// All other fields, so that a build passes them on.
     #[serde(flatten)]
+    #[serde_with(skip_apply)]
     pub other: Map<String, Value>,
 }
 
 /// `HEALTHCHECK`. Durations are in nanoseconds. Zero means the default.
+#[serde_with::apply(_ => #[serde(skip_serializing_if = "is_default")])]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct HealthConfig {
     /// `NONE`, or `CMD` or `CMD-SHELL` followed by the command.
-    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
+    #[serde(deserialize_with = "nullable")]
     pub test: Vec<String>,
     /// Time between checks.
-    #[serde(skip_serializing_if = "is_default")]
     pub interval: i64,
     /// Time after which a check has failed.
-    #[serde(skip_serializing_if = "is_default")]
     pub timeout: i64,
     /// Time after the start in which failures do not count.
-    #[serde(skip_serializing_if = "is_default")]
     pub start_period: i64,
     /// Time between checks during `start_period`.
-    #[serde(skip_serializing_if = "is_default")]
     pub start_interval: i64,
     /// Number of consecutive failures after which a container is unhealthy.
-    #[serde(skip_serializing_if = "is_default")]
     pub retries: i64,
 }
 

@@ -8,6 +8,6 @@ pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: 
 }
 
 /// Returns whether Go's `omitempty` leaves a value out.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -15,7 +15,7 @@ pub mod qualified_name;
 
 pub use config::{ConfigFile, ContainerConfig, HealthConfig, HistoryEntry, RootFs};
 pub use digest::{Digest, DigestError};
-pub use json::nullable;
+pub use json::{is_default, nullable};
 pub use manifest::{Descriptor, Manifest};
 pub use name::{ImageName, NameError, Reference};
 pub use platform::{ARCHITECTURE, InvalidPlatform, Platform};

@@ -39,6 +39,7 @@ pub struct Descriptor {
 }
 
 /// An image manifest, which has `config` and `layers`, or an index, which has `manifests`.
+#[serde_with::skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
@@ -47,10 +48,8 @@ pub struct Manifest {
     #[serde(default, deserialize_with = "nullable")]
     pub media_type: String,
     /// Type of the artifact, if this is not a container image.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact_type: Option<String>,
     /// The configuration of an image. `None` in an index.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<Descriptor>,
     /// The layers of an image, lowest first.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
@@ -59,7 +58,6 @@ pub struct Manifest {
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub manifests: Vec<Descriptor>,
     /// The manifest that this one is about, such as the image of a signature.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Descriptor>,
     /// Arbitrary metadata.
     #[serde(default, deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde_with::{As, DefaultOnNull, Same};
 
 use crate::node::Node;
 use crate::units::de;
@@ -72,7 +73,7 @@ pub struct Service {
     pub mem_reservation: Option<i64>,
     pub network_mode: Option<String>,
     /// Has `default` if the service names neither a network nor a `network_mode`.
-    #[serde(deserialize_with = "de::null_as_default")]
+    #[serde(with = "As::<BTreeMap<Same, DefaultOnNull>>")]
     pub networks: BTreeMap<String, ServiceNetwork>,
     pub oom_score_adj: Option<i64>,
     pub pid: Option<String>,
@@ -258,34 +259,30 @@ pub struct RestartPolicy {
 }
 
 /// `deploy.update_config`.
+#[serde_with::apply(Option<Duration> => #[serde(deserialize_with = "de::duration")])]
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct UpdateConfig {
     pub parallelism: Option<u64>,
-    #[serde(deserialize_with = "de::duration")]
     pub delay: Option<Duration>,
     pub failure_action: Option<String>,
-    #[serde(deserialize_with = "de::duration")]
     pub monitor: Option<Duration>,
     /// `start-first` or `stop-first`.
     pub order: Option<String>,
 }
 
 /// `healthcheck` of a service.
+#[serde_with::apply(Option<Duration> => #[serde(deserialize_with = "de::duration")])]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Healthcheck {
     /// Starts with `CMD`, `CMD-SHELL` or `NONE`. If it is empty, the image's test is used.
     pub test: Vec<String>,
     pub disable: bool,
-    #[serde(deserialize_with = "de::duration")]
     pub interval: Option<Duration>,
-    #[serde(deserialize_with = "de::duration")]
     pub timeout: Option<Duration>,
     pub retries: Option<u64>,
-    #[serde(deserialize_with = "de::duration")]
     pub start_period: Option<Duration>,
-    #[serde(deserialize_with = "de::duration")]
     pub start_interval: Option<Duration>,
 }
 

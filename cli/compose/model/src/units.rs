@@ -7,7 +7,6 @@ pub fn parse_bytes(text: &str) -> Option<i64> {
 
 /// Readers of the normalized values, for `deserialize_with`.
 pub(crate) mod de {
-    use std::collections::BTreeMap;
     use std::time::Duration;
 
     use serde::de::{Deserialize, Deserializer, Error};
@@ -35,15 +34,6 @@ pub(crate) mod de {
     pub fn hosts<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<(String, String)>, D::Error> {
         let hosts = Vec::<String>::deserialize(from)?;
         Ok(hosts.iter().filter_map(|it| it.split_once('=')).map(|it| (it.0.into(), it.1.into())).collect())
-    }
-
-    pub fn null_as_default<'de, D, T>(from: D) -> Result<BTreeMap<String, T>, D::Error>
-    where
-        D: Deserializer<'de>,
-        T: Deserialize<'de> + Default,
-    {
-        let map = BTreeMap::<String, Option<T>>::deserialize(from)?;
-        Ok(map.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect())
     }
 }
 
