@@ -10,7 +10,6 @@ mod sftp;
 mod timeout;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -41,7 +40,8 @@ const MARK: &str = "mark-";
 pub type Credentials = BTreeMap<String, String>;
 
 /// Location of a repository, in restic's syntax: `DIRECTORY`, `sftp:[USER@]HOST:PATH` or `s3:ENDPOINT/BUCKET[/PREFIX]`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{text}")]
 pub struct Location {
     text: String,
     kind: Kind,
@@ -173,12 +173,6 @@ impl FromStr for Location {
             _ => Kind::Directory(std::path::absolute(text).context("invalid directory")?),
         };
         Ok(Self { text: text.to_owned(), kind })
-    }
-}
-
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

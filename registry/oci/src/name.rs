@@ -34,7 +34,7 @@ pub struct ImageName {
 }
 
 /// What selects a manifest in a repository.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub enum Reference {
     /// A tag.
     Tag(String),
@@ -252,15 +252,6 @@ impl FromStr for Reference {
             Ok(Self::Tag(text.to_owned()))
         } else {
             Err(NameError::Tag(shortened(text)))
-        }
-    }
-}
-
-impl fmt::Display for Reference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tag(tag) => f.write_str(tag),
-            Self::Digest(digest) => digest.fmt(f),
         }
     }
 }

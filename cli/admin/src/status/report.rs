@@ -16,8 +16,9 @@ use super::observation::ReadFailure;
 const FORMAT_VERSION: u32 = 1;
 
 /// Health of an object, a section or the cluster, from the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, derive_more::Display)]
 #[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum Health {
     /// Observed to work.
     Healthy,
@@ -90,17 +91,6 @@ pub struct Report {
 // === impl Health ===
 
 impl Health {
-    /// Returns the word for both formats.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Warning => "warning",
-            Self::Progressing => "progressing",
-            Self::Unknown => "unknown",
-            Self::Problem => "problem",
-        }
-    }
-
     /// Returns the exit status. All commands use 1 for errors and 2 for invalid flags.
     pub fn exit_code(self) -> u8 {
         match self {
@@ -209,7 +199,7 @@ impl Report {
     pub fn to_json(&self) -> Value {
         let section = |NamedSection { key, section, .. }: &NamedSection| {
             let mut value = json!({
-                "health": section.health().as_str(),
+                "health": section.health(),
                 "summary": section.summary,
                 "counts": section.counts,
                 "findings": section.findings,
@@ -225,7 +215,7 @@ impl Report {
         json!({
             "version": FORMAT_VERSION,
             "time": api::time::format(self.time),
-            "health": self.health().as_str(),
+            "health": self.health(),
             "sections": self.sections.iter().map(section).collect::<Map<_, _>>(),
         })
     }

@@ -17,8 +17,8 @@ pub fn format(report: &Report, colors: bool) -> String {
     let worst = report.sections.iter().filter(|named| named.section.health() == health);
     let titles: Vec<&str> = worst.map(|named| named.title).collect();
     let summary = match health {
-        Health::Healthy => health.as_str().to_owned(),
-        _ => format!("{} ({})", health.as_str(), titles.join(", ")),
+        Health::Healthy => health.to_string(),
+        _ => format!("{health} ({})", titles.join(", ")),
     };
     out.push_str(&headline("Health", &summary, colors.then_some(health)));
     out
@@ -55,7 +55,7 @@ fn row(finding: &Finding) -> Vec<String> {
         (kind, "") => Some(format!("{kind}/{name}")),
         (kind, namespace) => Some(format!("{kind}/{name} ({namespace})")),
     };
-    [Some(health.as_str().to_owned()), object, Some(message.clone())].into_iter().flatten().collect()
+    [Some(health.to_string()), object, Some(message.clone())].into_iter().flatten().collect()
 }
 
 fn table(rows: &[Vec<String>]) -> String {

@@ -1,7 +1,6 @@
 //! Checks that the data of backups exists, and that it can be read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use backup_core::manifest::{ImageBackup, VolumeBackup};
@@ -16,7 +15,8 @@ use super::{Backup, Repository, failed, tree_of, volume_path};
 const MAX_FINDINGS: usize = 5;
 
 /// Part of a backup that cannot be restored.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("backup {backup} is damaged: {problem}")]
 pub struct Damage {
     /// ID of the backup.
     pub backup: String,
@@ -42,12 +42,6 @@ fn first_line(finding: &impl ToString) -> String {
 impl Damage {
     pub(super) fn new(backup: String, error: &anyhow::Error) -> Self {
         Self { backup, problem: format!("{error:#}") }
-    }
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "backup {} is damaged: {}", self.backup, self.problem)
     }
 }
 

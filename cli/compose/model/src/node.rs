@@ -26,22 +26,28 @@ pub(crate) const NODE_SIZE: usize = 256;
 pub type Map = BTreeMap<String, Node>;
 
 /// A YAML value.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, derive_more::From)]
 pub enum Value {
     /// No value.
     #[default]
     Null,
     /// `true` or `false`.
+    #[from]
     Bool(bool),
     /// A whole number.
+    #[from]
     Int(i64),
     /// Any other number.
+    #[from]
     Float(f64),
     /// A string.
+    #[from(&str, String)]
     String(String),
     /// A sequence.
+    #[from]
     List(Vec<Node>),
     /// A mapping.
+    #[from]
     Map(Map),
 }
 
@@ -221,24 +227,4 @@ fn format_float(value: f64) -> String {
         Some((digits, power)) if !(-4..6).contains(&power) => format!("{digits}e{power:+03}"),
         _ => value.to_string(),
     }
-}
-
-macro_rules! value_from {
-    ($($type:ty => $variant:ident,)*) => {
-        $(impl From<$type> for Value {
-            fn from(value: $type) -> Self {
-                Self::$variant(value.into())
-            }
-        })*
-    };
-}
-
-value_from! {
-    bool => Bool,
-    i64 => Int,
-    f64 => Float,
-    &str => String,
-    String => String,
-    Vec<Node> => List,
-    Map => Map,
 }

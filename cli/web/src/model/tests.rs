@@ -69,7 +69,7 @@ fn shop() -> Observation {
 }
 
 fn diagram(observation: &Observation) -> Vec<String> {
-    let text = |item: &Item| format!("{} {}", item.id, item.health.as_str());
+    let text = |item: &Item| format!("{} {}", item.id, item.health);
     Model::of(observation)
         .applications
         .iter()
@@ -185,7 +185,7 @@ fn only_a_build_that_has_succeeded_is_healthy() {
         put(&mut observation, BUILDS, phase, json!({"status": status}));
     }
     let health = |observation: &Observation| {
-        Vec::from_iter(Model::of(observation).builds.unwrap().iter().map(|it| it.item.health.as_str()))
+        Vec::from_iter(Model::of(observation).builds.unwrap().iter().map(|it| it.item.health.to_string()))
     };
     assert_eq!(health(&observation), ["warning", "problem", "unknown", "progressing", "healthy"]);
     assert_eq!(Model::of(&observation).builds.unwrap()[1].item.message, r"line 4: exit\u202e 2");
