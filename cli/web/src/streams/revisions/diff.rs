@@ -2,11 +2,10 @@
 //!
 //! `similar::TextDiff` chooses its algorithm at run time, so it would compile all of them. This needs only that of Myers.
 
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use similar::DiffOp;
 use similar::algorithms::{Capture, Compact, Replace, myers};
+use similar::udiff::UnifiedHunkHeader;
 
 /// Time after which a longer difference is accepted instead of the shortest one.
 const TIMEOUT: Duration = Duration::from_millis(50);
@@ -26,30 +25,12 @@ pub fn unified(before: &str, after: &str) -> String {
 
     let mut text = String::new();
     for hunk in similar::group_diff_ops(operations, CONTEXT_LINES) {
-        text.extend(header(&hunk));
+        text.push_str(&format!("{}\n", UnifiedHunkHeader::new(&hunk)));
         for change in hunk.iter().flat_map(|operation| operation.iter_changes(&before, &after)) {
             text.push_str(&format!("{}{}\n", change.tag(), change.value()));
         }
     }
     text
-}
-
-/// Returns the first line of a hunk, such as `@@ -1,4 +1,5 @@`.
-fn header(hunk: &[DiffOp]) -> Option<String> {
-    let first = hunk.first()?;
-    let last = hunk.last()?;
-    let before = line_range(first.old_range().start..last.old_range().end);
-    let after = line_range(first.new_range().start..last.new_range().end);
-    Some(format!("@@ -{before} +{after} @@\n"))
-}
-
-/// Formats indexes of lines as the first line number and the length. An empty range names the line before it.
-fn line_range(lines: Range<usize>) -> String {
-    match lines.len() {
-        0 => format!("{},0", lines.start),
-        1 => (lines.start + 1).to_string(),
-        length => format!("{},{length}", lines.start + 1),
-    }
 }
 
 #[cfg(test)]
