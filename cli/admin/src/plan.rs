@@ -114,14 +114,8 @@ async fn build_apply_request(client: &Client, manifest: &ManifestObject) -> Resu
             ("PATCH", manifest.target.path(None), kind.content_type(), body)
         }
     };
-    Ok(WriteRequest {
-        object: ObjectId::new(&resource.group, &resource.kind, &key.namespace, &key.name),
-        method: method.into(),
-        path: format!("{path}?{APPLY_QUERY}"),
-        content_type: content_type.into(),
-        body,
-        changes: Vec::new(),
-    })
+    let object = ObjectId::new(&resource.group, &resource.kind, &key.namespace, &key.name);
+    Ok(WriteRequest::new(object, method, format!("{path}?{APPLY_QUERY}"), content_type, body))
 }
 
 /// Returns the server's report about a scenario.

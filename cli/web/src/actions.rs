@@ -152,14 +152,8 @@ fn id_of(found: &ResourceInfo) -> ObjectId {
 
 /// Returns the request that patches an object or its subresource.
 fn patch(found: &ResourceInfo, subresource: Option<&str>, kind: PatchType, body: Value) -> WriteRequest {
-    WriteRequest {
-        object: id_of(found),
-        method: "PATCH".to_owned(),
-        path: format!("{}?fieldValidation=Strict", found.target.path(subresource)),
-        content_type: kind.content_type().to_owned(),
-        body,
-        changes: Vec::new(),
-    }
+    let path = format!("{}?fieldValidation=Strict", found.target.path(subresource));
+    WriteRequest::new(id_of(found), "PATCH", path, kind.content_type(), body)
 }
 
 /// Returns the risk of a StatefulSet that deletes its claims `when` it is scaled or deleted. Not all users get a plan.

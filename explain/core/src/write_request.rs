@@ -72,14 +72,7 @@ fn request(view: &View<'_>, first: &Write, group: &[Write]) -> Result<WriteReque
             ("PATCH", path, JSON_PATCH, patch, changes)
         }
     };
-    Ok(WriteRequest {
-        object: id.clone(),
-        method: method.into(),
-        path,
-        content_type: content_type.into(),
-        body,
-        changes,
-    })
+    Ok(WriteRequest { changes, ..WriteRequest::new(id.clone(), method, path, content_type, body) })
 }
 
 fn sets_data(write: &Write) -> bool {

@@ -200,6 +200,12 @@ impl Fix {
 // === impl WriteRequest ===
 
 impl WriteRequest {
+    /// Returns a request without a description of its changes.
+    pub fn new(object: ObjectId, method: &str, path: String, content_type: &str, body: Value) -> Self {
+        let method = method.to_owned();
+        Self { object, method, path, content_type: content_type.to_owned(), body, changes: Vec::new() }
+    }
+
     /// Whether the request may fail, or undo something, if it is sent after `earlier`.
     pub(crate) fn conflicts_with(&self, earlier: &WriteRequest) -> bool {
         if self.object != earlier.object {

@@ -25,14 +25,9 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
         ));
     }
 
-    let write = WriteRequest {
-        object: id_of(&found),
-        method: "DELETE".to_owned(),
-        path: found.target.path(None),
-        content_type: "application/json".to_owned(),
-        body: json!({"preconditions": {"uid": found.value["metadata"]["uid"]}, "propagationPolicy": "Background"}),
-        changes: Vec::new(),
-    };
+    let preconditions = json!({"uid": found.value["metadata"]["uid"]});
+    let body = json!({"preconditions": preconditions, "propagationPolicy": "Background"});
+    let write = WriteRequest::new(id_of(&found), "DELETE", found.target.path(None), "application/json", body);
     let risks = evident_risk(&Write::delete(id_of(&found)))
         .or(retention_risk(&found, "whenDeleted"))
         .into_iter()

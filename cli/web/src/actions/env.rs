@@ -37,14 +37,7 @@ fn write_secret(namespace: &str, body: Value, exists: bool) -> WriteRequest {
     } else {
         ("POST", collection, "application/json")
     };
-    WriteRequest {
-        object,
-        method: method.into(),
-        path,
-        content_type: content_type.into(),
-        body,
-        changes: Vec::new(),
-    }
+    WriteRequest::new(object, method, path, content_type, body)
 }
 
 async fn prepare(stream: &Stream) -> Result<Prepared> {
