@@ -25,7 +25,7 @@ pub mod params;
 pub mod watch;
 
 pub use client_core as core;
-pub use client_core::error::ClientError;
+pub use client_core::error::{ClientError, unless_missing};
 pub use kube;
 
 pub use self::availability::ServerReturns;

@@ -52,11 +52,7 @@ impl Client {
         namespace: Option<&str>,
         name: &str,
     ) -> Result<Option<K>, ClientError> {
-        match self.get(namespace, name).await {
-            Ok(object) => Ok(Some(object)),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error),
-        }
+        crate::unless_missing(self.get(namespace, name).await)
     }
 
     /// Reads all pages of a collection, in one namespace or in all.

@@ -4,7 +4,7 @@ use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, PREVIEWS, SECRET_TYPE, US
 use api_typed::object::ObjectKey;
 use client::core::object::{ObjectRef, RestMapping};
 use client::params::DeleteOptions;
-use client::{Client, ClientError};
+use client::{Client, unless_missing};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kubectl::error::Result;
@@ -34,7 +34,8 @@ pub async fn revoke(client: &Client, login: &Login) -> Result<()> {
     unless_missing(client.delete::<Secret>(Some(NAMESPACE), &name, &options).await)?;
 
     let Some(binding) = binding_of(login) else { return Ok(()) };
-    unless_missing(client.delete_object(&binding, &options).await.map(drop))
+    unless_missing(client.delete_object(&binding, &options).await)?;
+    Ok(())
 }
 
 /// Revokes the other logins of the same user whose RoleBinding was deleted, for instance with their namespace. The
@@ -44,16 +45,10 @@ pub async fn revoke_unbound(client: &Client, new: &Login) -> Result<()> {
         let is_other = login.user == new.user && login.uid != new.uid;
         let Some(binding) = binding_of(&login).filter(|_| is_other) else { continue };
 
-        match client.get_object(&binding).await {
-            Err(error) if error.is_not_found() => {
-                revoke(client, &login).await?;
-                report!(
-                    "login {} ({}) revoked, because its RoleBinding was deleted",
-                    id(&login.uid),
-                    login.name()
-                );
-            }
-            found => drop(found?),
+        if unless_missing(client.get_object(&binding).await)?.is_none() {
+            revoke(client, &login).await?;
+            let name = login.name();
+            report!("login {} ({name}) revoked, because its RoleBinding was deleted", id(&login.uid));
         }
     }
     Ok(())
@@ -64,14 +59,6 @@ fn binding_of(login: &Login) -> Option<ObjectRef> {
     let key =
         ObjectKey::new(login.namespace().filter(|it| !it.ends_with(PREVIEWS))?, object_name(&login.uid));
     Some(ObjectRef { resource: RestMapping::of::<RoleBinding>(), key })
-}
-
-/// Returns the result of a deletion, for which a missing object is no error.
-pub fn unless_missing(result: Result<(), ClientError>) -> Result<()> {
-    match result {
-        Err(error) if !error.is_not_found() => Err(error.into()),
-        _ => Ok(()),
-    }
 }
 
 // === impl Record ===

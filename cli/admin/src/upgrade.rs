@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use api::flag_duration::parse_duration;
 use clap::Args;
-use client::Client;
+use client::{Client, unless_missing};
 use http::{HeaderValue, Method, header};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result, message};
@@ -121,10 +121,9 @@ fn end_path(binary: &Binary) -> String {
 
 /// Sends a binary to the server, unless that has it from an earlier attempt. The other hosts fetch it from there.
 async fn upload(client: &Client, binary: &Binary, content: &[u8]) -> Result<()> {
-    match client.request_text(Client::new_request(Method::GET, &end_path(binary))?).await {
-        Ok(_) => return Ok(()),
-        Err(error) if error.is_not_found() => {}
-        Err(error) => return Err(error.into()),
+    let stored = client.request_text(Client::new_request(Method::GET, &end_path(binary))?).await;
+    if unless_missing(stored)?.is_some() {
+        return Ok(());
     }
 
     let Build { release, protocol, architecture } = &binary.build;

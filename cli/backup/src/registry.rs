@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
-use client::Client;
+use client::{Client, unless_missing};
 use futures::StreamExt as _;
 use images::{Document, verified};
 use oci::{Descriptor, Digest, ImageName, Reference};
@@ -96,10 +96,8 @@ impl Registry for ClusterRegistry {
         let namespace = &self.name.namespace;
         let name = self.name.object_name();
         let path = format!("/apis/{API_VERSION}/namespaces/{namespace}/images/{name}");
-        match self.runtime.block_on(self.client.get_path::<Image>(&path)) {
-            Err(error) if error.is_not_found() => Ok(ImageStatus::default()),
-            image => Ok(image?.status),
-        }
+        let image = unless_missing(self.runtime.block_on(self.client.get_path::<Image>(&path)))?;
+        Ok(image.map(|image| image.status).unwrap_or_default())
     }
 
     fn has_blob(&self, digest: &Digest) -> Result<bool> {

@@ -144,6 +144,17 @@ fn message(status: &Status) -> String {
     }
 }
 
+/// Returns the result of a request, or `None` if its object does not exist.
+///
+/// # Errors
+/// Any other error of the request.
+pub fn unless_missing<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

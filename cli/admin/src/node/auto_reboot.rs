@@ -4,13 +4,12 @@ use api_admin::leader_records::{KEY, NAMESPACE};
 use api_typed::reboot::{SETTINGS, Settings};
 use clap::{Args, Subcommand};
 use client::params::DeleteOptions;
+use client::unless_missing;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Result, message};
 use kubectl::{confirmation, report};
 use serde_json::json;
-
-use crate::login_records::unless_missing;
 
 /// Subcommands of `orlop node auto-reboot`.
 #[derive(Subcommand, Debug)]

@@ -8,8 +8,8 @@ use api_admin::restored_cluster::{RECORD, RestoredCluster};
 use api_typed::object::Object as _;
 use cidr_core::IpNet;
 use clap::Args;
-use client::Client;
 use client::params::ListParams;
+use client::{Client, unless_missing};
 use http::Method;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
@@ -84,10 +84,7 @@ impl Cluster {
     /// Reads the state.
     pub async fn read(client: &Client) -> Result<Cluster> {
         let ca = client.request_text(Client::new_request(Method::GET, api_admin::CA)?).await?;
-        let network = match client.get_path(overlay::status::PATH).await {
-            Err(error) if error.is_not_found() => NetworkStatus::default(),
-            network => network?,
-        };
+        let network = unless_missing(client.get_path(overlay::status::PATH).await)?;
         let service_cidrs = client.list::<ServiceCIDR>(None, &ListParams::all()).await?.items;
         let record = client.get_opt::<ConfigMap>(Some(NAMESPACE), RECORD).await?;
         Ok(Cluster {
@@ -95,7 +92,7 @@ impl Cluster {
             ca,
             nodes: client.list(None, &ListParams::all()).await?.items,
             members: client.get_path(api_admin::MEMBERS).await?,
-            network,
+            network: network.unwrap_or_default(),
             service_cidrs: service_cidrs.iter().flat_map(api_typed::service_cidr::ranges).collect(),
             restored: record.as_ref().map(crate::restored_cluster::parse).transpose()?,
         })

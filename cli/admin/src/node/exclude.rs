@@ -10,9 +10,9 @@ use api::json::fields::items;
 use api_admin::{bootstrap_token, logins};
 use api_typed::object::Object as _;
 use clap::Args;
-use client::Client;
 use client::core::writes::PatchType;
 use client::params::{DeleteOptions, ListParams, Patch};
+use client::{Client, unless_missing};
 use command_plan::{Action, Object, Plan, Step};
 use gateway_core::fragment;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Secret, ServiceAccount};
@@ -259,10 +259,9 @@ async fn revoke(client: &Client, secret_type: &str) -> Result<()> {
     let own = text_at(&review, "/status/userInfo/uid");
 
     for secret in secrets::of_type(client, secret_type).await?.iter().filter(|it| it.uid() != own) {
-        match client.delete::<Secret>(Some(NAMESPACE), secret.name(), &DeleteOptions::default()).await {
-            Err(error) if !error.is_not_found() => return Err(error.into()),
-            _ => report!("{} revoked", secret.name()),
-        }
+        let name = secret.name();
+        unless_missing(client.delete::<Secret>(Some(NAMESPACE), name, &DeleteOptions::default()).await)?;
+        report!("{name} revoked");
     }
     Ok(())
 }

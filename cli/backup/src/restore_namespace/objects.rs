@@ -8,6 +8,7 @@ use backup_core::namespace::{OWNERS_PENDING, StoredObject, app};
 use backup_core::report::{Outcome, Report};
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
+use client::unless_missing;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
@@ -28,10 +29,7 @@ impl<'a> Objects<'a> {
 
     /// Returns the object of the cluster that has the name of a stored one.
     pub fn get(&self, stored: &StoredObject) -> Result<Option<Value>> {
-        match self.cluster.block_on(self.cluster.client.get_object(&stored.reference())) {
-            Err(error) if error.is_not_found() => Ok(None),
-            present => Ok(Some(present?)),
-        }
+        Ok(unless_missing(self.cluster.block_on(self.cluster.client.get_object(&stored.reference())))?)
     }
 
     /// Creates an object. Returns the present one if it exists.
@@ -127,9 +125,7 @@ impl<'a> Objects<'a> {
             metadata["ownerReferences"] = json!(owners);
         }
         let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata}));
-        match cluster.block_on(cluster.client.patch_object(&stored.reference(), &patch)) {
-            Err(error) if !error.is_not_found() => Err(error.into()),
-            _ => Ok(()),
-        }
+        unless_missing(cluster.block_on(cluster.client.patch_object(&stored.reference(), &patch)))?;
+        Ok(())
     }
 }

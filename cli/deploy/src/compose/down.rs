@@ -12,6 +12,7 @@ use clap::Args;
 use client::core::object::ObjectRef;
 use client::core::writes::{Precondition, Propagation};
 use client::params::{DeleteOptions, ListParams};
+use client::unless_missing;
 use command_plan::{Action, Impact, Object, Plan, Step};
 use compose_core::{FILLED_FROM, volume_claims};
 use compose_model::Project;
@@ -204,10 +205,8 @@ fn check_unused(claim: &str, app: &str, pods: &[Value]) -> Result<()> {
 async fn delete<K: TypedObject>(session: &CliSession, object: &K, propagation: Propagation) -> Result<()> {
     let precondition = Precondition { uid: Some(object.uid().to_owned()), resource_version: None };
     let options = DeleteOptions { precondition, propagation: Some(propagation), ..DeleteOptions::default() };
-    match session.client.delete_object(&ObjectRef::to(object), &options).await {
-        Err(error) if !error.is_not_found() => Err(error.into()),
-        _ => Ok(()),
-    }
+    unless_missing(session.client.delete_object(&ObjectRef::to(object), &options).await)?;
+    Ok(())
 }
 
 /// Waits until the App and its pods are gone, and shortens their grace periods to `--timeout`.
@@ -230,10 +229,7 @@ async fn wait_for_app(session: &CliSession, arguments: &DownArgs, app: &App) -> 
                 grace_period.max(pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(0));
             let Some(seconds) = arguments.shorter_grace_period(pod) else { continue };
             let options = DeleteOptions { grace_period_seconds: Some(seconds), ..DeleteOptions::default() };
-            match session.client.delete_object(&pod_lookup::target(pod), &options).await {
-                Err(error) if !error.is_not_found() => return Err(error.into()),
-                _ => {}
-            }
+            unless_missing(session.client.delete_object(&pod_lookup::target(pod), &options).await)?;
         }
         if start.elapsed() > TIMEOUT.saturating_add(Duration::from_secs(grace_period)) {
             let left = pods

@@ -1,7 +1,7 @@
 //! Reads Image objects and the images that they list, and tells whether their content is safe.
 
 use anyhow::{Context as _, Result};
-use client::Client;
+use client::{Client, unless_missing};
 use futures::future::BoxFuture;
 use kubectl::client_config::CliSession;
 use oci::{Digest, ImageName};
@@ -76,10 +76,7 @@ pub async fn for_each<T: DeserializeOwned>(
 /// Returns the Image of a repository, if it exists.
 pub async fn get(client: &Client, name: &ImageName) -> Result<Option<Image>> {
     let path = format!("/apis/{API_VERSION}/namespaces/{}/images/{}", name.namespace, name.object_name());
-    match client.get_path(&path).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        image => Ok(Some(image.with_context(|| format!("cannot read {name}"))?)),
-    }
+    unless_missing(client.get_path(&path).await).with_context(|| format!("cannot read {name}"))
 }
 
 /// Returns the Image of a name, and the digest that the name selects.
