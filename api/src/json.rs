@@ -46,6 +46,18 @@ pub fn depth(value: &Value) -> usize {
     inner.unwrap_or(0) + 1
 }
 
+/// Removes the fields that are null, at any depth.
+pub fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
 /// Returns a number as Go writes it: without a fraction if it is whole. Null if it is not finite.
 pub(crate) fn float(number: f64) -> Value {
     let is_whole = number.fract() == 0.0 && number.abs() < i64::MAX as f64;

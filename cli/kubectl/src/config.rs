@@ -84,24 +84,13 @@ pub async fn run(arguments: &ConfigArgs) -> Result<()> {
 fn merged(connection: &GlobalArgs) -> Result<Value> {
     let config = connection.read()?.unwrap_or_default();
     let mut value = serde_json::to_value(&config).map_err(std::io::Error::from)?;
-    strip_nulls(&mut value);
+    api::json::remove_nulls(&mut value);
     for list in ["clusters", "contexts", "users"] {
         if let Some(Value::Array(entries)) = value.get_mut(list) {
             entries.sort_by(|left, right| text_at(left, "/name").cmp(text_at(right, "/name")));
         }
     }
     Ok(value)
-}
-
-fn strip_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => {
-            map.retain(|_, value| !value.is_null());
-            map.values_mut().for_each(strip_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(strip_nulls),
-        _ => {}
-    }
 }
 
 fn current(config: &Value) -> &str {

@@ -99,7 +99,8 @@ impl AuditPolicy {
         if document["apiVersion"] != API_VERSION || document["kind"] != "Policy" {
             return Err(AuditPolicyError(format!("expected `apiVersion: {API_VERSION}` and `kind: Policy`")));
         }
-        remove_nulls(&mut document);
+        // Fields without a value, such as `users:`, count as absent.
+        api::json::remove_nulls(&mut document);
         let policy: AuditPolicy =
             serde_json::from_value(document).map_err(|error| AuditPolicyError(error.to_string()))?;
         if policy.rules.is_empty() {
@@ -123,18 +124,6 @@ impl AuditPolicy {
             omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
         })
-    }
-}
-
-/// Removes fields without a value, such as `users:`.
-fn remove_nulls(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null());
-            fields.values_mut().for_each(remove_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
-        _ => {}
     }
 }
 

@@ -69,18 +69,6 @@ fn add_references(value: &Value, found: &mut BTreeSet<ObjectId>) {
     members.chain(value.as_array().into_iter().flatten()).for_each(|child| add_references(child, found));
 }
 
-/// Removes members that are null. The server may do so too, and the next deployment would then see a change.
-fn remove_nulls(value: &mut Value) {
-    match value {
-        Value::Object(members) => {
-            members.retain(|_, member| !member.is_null());
-            members.values_mut().for_each(remove_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
-        _ => {}
-    }
-}
-
 /// Sets an annotation. Metadata of the wrong type is left for the server to refuse.
 fn annotate(object: &mut Value, key: &str, text: String) {
     let annotations = ["metadata", "annotations"].into_iter().try_fold(object, |parent, name| {
@@ -115,7 +103,8 @@ impl Objects {
             "its namespace is {own}, but that of the App is {namespace}"
         );
         ensure!(!self.entries.contains_key(&id), "it occurs twice; remove one");
-        remove_nulls(&mut object);
+        // The server may remove nulls too, and the next deployment would then see a change.
+        api::json::remove_nulls(&mut object);
         let members = object.as_object_mut().context("it is not an object")?;
         members.remove("status");
         if let Some(metadata) = members.get_mut("metadata").and_then(Value::as_object_mut) {
