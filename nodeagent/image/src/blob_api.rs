@@ -1,7 +1,6 @@
 //! The HTTP API with which API servers read and write the blobs of a node: see [`registry_core::node_api`].
 
 use std::io;
-use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +15,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
 use hyper::server::conn::http1;
 use oci::Digest;
-use registry_core::node_api::{self, UploadSize};
+use registry_core::node_api::{self, UploadSize, parse_range};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::blob_file::{BlobFile, CHUNK_BYTES};
@@ -230,16 +229,6 @@ fn content(mut file: BlobFile, range: Option<&HeaderValue>) -> Result<BlobRespon
         response = response.header(CONTENT_RANGE, format!("bytes {part}/{size}"));
     }
     Ok(response.body(StreamBody::new(frames).boxed_unsync()).map_err(io::Error::other)?)
-}
-
-/// Returns the bytes that a `Range` header selects, which are none if it cannot be satisfied. Returns `None` for
-/// headers that are ignored, as RFC 9110 allows: invalid ones, and those with several ranges.
-fn parse_range(header: &str, size: u64) -> Option<Range<u64>> {
-    Some(match header.strip_prefix("bytes=")?.split_once('-')? {
-        ("", length) => size.saturating_sub(length.parse().ok()?)..size,
-        (first, "") => size.min(first.parse().ok()?)..size,
-        (first, last) => size.min(first.parse().ok()?)..size.min(last.parse::<u64>().ok()?.saturating_add(1)),
-    })
 }
 
 fn parse_digest(text: &str) -> Result<Digest, BlobError> {

@@ -2,6 +2,8 @@
 //!
 //! An error is a status with plain text. 507 means that the disk is short.
 
+use std::ops::Range;
+
 use oci::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -138,4 +140,14 @@ pub fn is_upload_id(id: &str) -> bool {
 /// Returns the path of a layer that the node has pulled without credentials: `GET` and `HEAD`.
 pub fn cache_path(digest: &Digest) -> String {
     format!("/cache/{digest}")
+}
+
+/// Returns the bytes that a `Range` header selects, which are none if it cannot be satisfied. Returns `None` for
+/// headers that are ignored, as RFC 9110 allows: invalid ones, and those with several ranges.
+pub fn parse_range(header: &str, size: u64) -> Option<Range<u64>> {
+    Some(match header.strip_prefix("bytes=")?.trim().split_once('-')? {
+        ("", length) => size.saturating_sub(length.parse().ok()?)..size,
+        (first, "") => size.min(first.parse().ok()?)..size,
+        (first, last) => size.min(first.parse().ok()?)..size.min(last.parse::<u64>().ok()?.saturating_add(1)),
+    })
 }

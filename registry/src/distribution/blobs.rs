@@ -1,13 +1,12 @@
 //! Pulls and deletes blobs.
 
-use std::ops::Range;
-
 use axum::body::Body;
 use axum::response::Response;
 use http::{StatusCode, header};
 use oci::Digest;
 use registry_core::Image;
 use registry_core::image::ImageStatus;
+use registry_core::node_api::parse_range;
 use registry_core::repository::{self, ChangeError};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -88,14 +87,4 @@ impl Call<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns the bytes that a `Range` header selects, which are none if it cannot be satisfied. Returns `None` for several
-/// ranges and for other units, which RFC 9110 allows a server to ignore.
-fn parse_range(header: &str, size: u64) -> Option<Range<u64>> {
-    Some(match header.strip_prefix("bytes=")?.trim().split_once('-')? {
-        ("", length) => size.saturating_sub(length.parse().ok()?)..size,
-        (first, "") => first.parse().ok()?..size,
-        (first, last) => first.parse().ok()?..last.parse::<u64>().ok()?.saturating_add(1).min(size),
-    })
 }
