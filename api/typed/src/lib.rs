@@ -27,6 +27,7 @@ pub mod json;
 pub mod load_balancer;
 pub mod local_volume;
 pub mod log_search;
+pub mod network_attachment;
 pub mod node;
 pub mod node_machine;
 pub mod object;

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, Volume};
 
 use crate::condition::{Condition as _, HasConditions as _};
+use crate::network_attachment::has_networks;
 use crate::object::Object as _;
 
 /// Returns whether the `/etc/hosts` of a pod has a name with the addresses of its node.
@@ -52,9 +53,13 @@ pub fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && !pod.is_terminating()
 }
 
-/// Returns whether a pod may run at the same time as its replacement: a ReplicaSet or a ReplicationController controls
-/// it, and none of its volumes holds state.
+/// Returns whether a pod may run at the same time as its replacement: it has neither data nor an address on the LAN.
 pub fn is_stateless(pod: &Pod) -> bool {
+    is_replica_without_data(pod) && !has_networks(pod)
+}
+
+/// Returns whether a ReplicaSet or a ReplicationController controls a pod, and none of its volumes holds state.
+pub fn is_replica_without_data(pod: &Pod) -> bool {
     let is_replica = pod.controller().is_some_and(|owner| {
         matches!(
             (owner.api_version.as_str(), owner.kind.as_str()),
@@ -73,6 +78,11 @@ pub fn holds_state(volume: &Volume) -> bool {
         && volume.projected.is_none()
         && volume.empty_dir.is_none()
         && volume.image.is_none()
+}
+
+/// Returns whether a pod has packets that do not pass its veth pair, where its node could drop them.
+pub fn cannot_be_isolated(pod: &Pod) -> bool {
+    has_networks(pod) || pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true))
 }
 
 /// Returns whether the pod is ready.
@@ -131,6 +141,14 @@ mod tests {
         let pod =
             json!({"metadata": {"ownerReferences": owners}, "spec": {"containers": [], "volumes": volumes}});
         assert_eq!(is_stateless(&serde_json::from_value(pod).unwrap()), expected, "{owner}, {volume}");
+    }
+
+    #[test]
+    fn pod_on_the_lan_is_neither_doubled_nor_isolated() {
+        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "o", "uid": "o", "controller": true});
+        let metadata = json!({"ownerReferences": [owner], "annotations": {cni_core::NETWORKS: "lan"}});
+        let pod: Pod = serde_json::from_value(json!({"metadata": metadata})).unwrap();
+        assert!(is_replica_without_data(&pod) && !is_stateless(&pod) && cannot_be_isolated(&pod));
     }
 
     #[test]
