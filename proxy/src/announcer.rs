@@ -143,7 +143,7 @@ impl AnnouncerTask {
                     .await?;
                 log_failure(uplink.socket.announce(link.mac, address));
             }
-            Action::Withdraw => uplink.links.delete_floating_address(uplink.index, address).await?,
+            Action::Withdraw => uplink.links.delete_address(uplink.index, address).await?,
             Action::ReportTakeover => {
                 event(
                     EventType::Normal,

@@ -13,7 +13,7 @@ pub mod ndp;
 pub mod netns;
 pub mod nfnetlink;
 pub mod nftables;
-mod packet_socket;
+pub mod packet_socket;
 pub mod port_owner;
 pub mod ruleset_monitor;
 pub mod sandbox;

@@ -3,6 +3,7 @@
 mod device_route;
 mod floating_address;
 mod host_addresses;
+mod macvlan;
 mod routes;
 mod rules;
 mod used_networks;
@@ -22,6 +23,7 @@ use crate::{IpFamily, IpNet, NetError};
 pub use device_route::DeviceRoute;
 pub use floating_address::EthernetLink;
 pub use host_addresses::watch_addresses;
+pub use macvlan::{MAIN_TABLE, MacVlanMode};
 pub use routes::Route;
 pub use used_networks::UsedNetwork;
 

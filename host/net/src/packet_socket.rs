@@ -14,7 +14,7 @@ use crate::links::Mac;
 use crate::netns;
 
 /// Number of bytes that are read of a packet.
-const PACKET_BYTES: usize = 256;
+const PACKET_BYTES: usize = 1500;
 
 /// Packet socket. Its packets have no Ethernet header.
 pub struct PacketSocket {

@@ -139,7 +139,7 @@ pub fn announcements(node: Node) -> Result<(), Failed> {
             };
             assert_eq!(tokio::time::timeout(default_timeout(), exchange).await??, (address, owner_mac));
         }
-        links.delete_floating_address(owner, address).await?;
+        links.delete_address(owner, address).await?;
         assert_eq!(links.link_with_address(address).await?, None);
         Ok(())
     })

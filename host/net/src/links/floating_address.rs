@@ -62,11 +62,18 @@ impl Netlink {
         request.execute().await.map_err(NetError::of(format!("set address {ip}")))
     }
 
-    /// Removes an address of [`Netlink::set_floating_address`]. Succeeds if it has expired.
-    pub async fn delete_floating_address(&self, index: u32, ip: IpAddr) -> Result<(), NetError> {
+    /// Removes an address, which has the prefix length that it was added with. Succeeds if it has expired.
+    pub async fn delete_address(&self, index: u32, address: impl Into<IpNet>) -> Result<(), NetError> {
+        let address: IpNet = address.into();
+        let ip = address.addr();
+        let prefix = address.prefix_len();
         let message = match ip {
-            IpAddr::V4(ip) => AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(ip, 32).build(),
-            IpAddr::V6(ip) => AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(ip, 128).build(),
+            IpAddr::V4(ip) => {
+                AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(ip, prefix).build()
+            }
+            IpAddr::V6(ip) => {
+                AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(ip, prefix).build()
+            }
         };
         let deleted = self.handle.address().del(message).execute().await;
         ignore_code(deleted, libc::EADDRNOTAVAIL).map_err(NetError::of(format!("remove address {ip}")))

@@ -99,7 +99,8 @@ fn lasting_address(message: &AddressMessage) -> Option<IpAddr> {
 }
 
 impl Netlink {
-    async fn host_addresses(&self) -> Result<BTreeSet<IpAddr>, NetError> {
+    /// Returns the addresses that [`watch_addresses`] follows.
+    pub async fn host_addresses(&self) -> Result<BTreeSet<IpAddr>, NetError> {
         let failed = NetError::of::<rtnetlink::Error>("list addresses");
         let messages: Vec<_> = self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
         Ok(messages.iter().filter_map(lasting_address).collect())

@@ -214,7 +214,7 @@ pub(super) fn builder(to: IpNet) -> RouteMessageBuilder<IpAddr> {
     builder
 }
 
-fn via(to: IpNet, gateway: IpAddr) -> RouteMessageBuilder<IpAddr> {
+pub(super) fn via(to: IpNet, gateway: IpAddr) -> RouteMessageBuilder<IpAddr> {
     let mut route = builder(to);
     route.get_mut().attributes.push(RouteAttribute::Gateway(gateway.into()));
     route

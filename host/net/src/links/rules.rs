@@ -1,7 +1,9 @@
-//! Policy routing rules that send networks to the table `main`.
+//! Policy routing rules, which select the table for a destination or a source.
+
+use std::net::IpAddr;
 
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::rule::RuleAttribute::{Destination, Priority, Protocol};
+use rtnetlink::packet_route::rule::RuleAttribute::{Destination, Priority, Protocol, Source};
 use rtnetlink::packet_route::rule::{RuleAction, RuleMessage};
 
 use super::{Netlink, has_code};
@@ -23,6 +25,19 @@ impl Netlink {
 
         let added = request.execute().await.or_else(|error| tolerate(error, libc::EEXIST));
         added.map_err(NetError::of(format!("add the routing rule for {network}")))
+    }
+
+    /// Adds a rule by which `table` decides about packets from `source`. Succeeds if the rule exists.
+    pub async fn add_source_rule(&self, source: IpAddr, table: u32) -> Result<(), NetError> {
+        let mut request =
+            self.handle.rule().add().action(RuleAction::ToTable).priority(PRIORITY).table_id(table);
+        let rule = request.message_mut();
+        rule.header.family = if source.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        rule.header.src_len = IpNet::from(source).prefix_len();
+        rule.attributes.push(Source(source));
+
+        let added = request.execute().await.or_else(|error| tolerate(error, libc::EEXIST));
+        added.map_err(NetError::of(format!("add the routing rule for {source}")))
     }
 
     /// Deletes all rules of [`Netlink::add_main_rule`] with a routing protocol number.
