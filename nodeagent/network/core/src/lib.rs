@@ -3,12 +3,14 @@
 //! - [`peers`]: from the nodes of the cluster to the node's own pod CIDRs, and a route to the pods of each peer.
 //! - [`routes`]: which of these routes may be plain ones, outside WireGuard.
 //! - [`ipam`]: the addresses of pods.
+//! - [`dhcp`]: the leases of their interfaces on the LAN.
 //! - [`probes`]: from the answers of other nodes to those that are unreachable.
 //! - [`firewall`]: the traffic that other firewalls of the host must accept.
 //! - [`host_networks`]: overlaps between the CIDRs of the cluster and the host's own networks.
 //!
 //! It knows no objects of the Kubernetes API, because the container runtime depends on it.
 
+pub mod dhcp;
 pub mod firewall;
 pub mod host_networks;
 pub mod ipam;
