@@ -34,6 +34,8 @@ pub fn sandbox_config(
         },
         host_network,
         previous_ips: pod::status(pod).pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect(),
+        // The node agent reads their definitions.
+        attachments: Vec::new(),
         host_pid: spec.host_pid.unwrap_or(false),
         host_ipc: spec.host_ipc.unwrap_or(false),
         share_process_namespace: spec.share_process_namespace.unwrap_or(false),

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use auth::{AuthConfig, InvalidAuthField};
 pub use cdi::{CdiDevices, host_path};
+pub use cni_core::{Attachment, NetworkStatus};
 pub use exec_options::ExecOptions;
 pub use options::{ProcessOptions, Rlimit, VolumeSeed, fs_group_mode};
 
@@ -47,6 +48,8 @@ pub struct SandboxConfig {
     pub host_network: bool,
     /// Addresses of the pod's previous sandbox. It gets them again if they are free.
     pub previous_ips: Vec<IpAddr>,
+    /// Further interfaces, on the LAN. The sandbox is not created unless all of them work.
+    pub attachments: Vec<Attachment>,
     /// Use the node's PID namespace.
     pub host_pid: bool,
     /// Use the node's IPC namespace.
@@ -563,6 +566,10 @@ pub trait ContainerRuntime: Send + Sync {
     fn list_sandboxes(&self) -> RuntimeFuture<'_, Vec<SandboxStatus>>;
     /// Returns the path of the sandbox's network namespace, or `None` if it is the agent's own.
     fn network_namespace<'a>(&'a self, id: &'a SandboxId) -> RuntimeFuture<'a, Option<PathBuf>>;
+    /// Returns the names of the node's interfaces that can be the parent of an [`Attachment`].
+    fn parent_interfaces(&self) -> RuntimeFuture<'_, Vec<String>>;
+    /// Returns the status of all interfaces of a pod's ready sandbox, that of the pod network first. Empty if it has none.
+    fn network_status(&self, pod_uid: &str) -> Vec<NetworkStatus>;
     /// Creates a container without starting it.
     fn create_container<'a>(
         &'a self,

@@ -15,6 +15,7 @@ pub mod docker_dns;
 mod fence;
 mod firewall;
 pub mod forwarding;
+mod lan;
 pub mod local_network;
 mod probes;
 mod routes;
@@ -45,6 +46,7 @@ use fence::Fence;
 use forwarding::ClosedLink;
 use source_filter::{PodAddress, SourceFilter};
 
+pub use lan::Lan;
 pub use routes::RouteProbes;
 
 /// Routing protocol number that marks the routes of this module.
@@ -70,7 +72,7 @@ pub enum NetworkError {
     Kernel(#[from] NetError),
 }
 
-/// Pod that an earlier agent has connected.
+/// Pod that is connected, for example by an earlier agent.
 #[derive(Clone, Debug)]
 pub struct ExistingPod {
     /// Id of the sandbox.
@@ -91,7 +93,9 @@ pub struct PodNetwork {
     /// Pods of an earlier agent, until [`PodNetwork::set_pod_cidrs`] has connected them again.
     existing: parking_lot::Mutex<Vec<ExistingPod>>,
     /// Locked while the addresses are read from `ipam` and written to the kernel.
-    source_filter: Mutex<SourceFilter>,
+    source_filter: Arc<Mutex<SourceFilter>>,
+    /// Further interfaces of the pods.
+    pub lan: Lan,
     cluster_filter: Mutex<ClusterFilter>,
     fence: Arc<Fence>,
     firewall: RwLock<Option<FirewallExceptions>>,
@@ -111,6 +115,7 @@ impl PodNetwork {
             let used = existing.iter().flat_map(|pod| pod.ips.iter().map(|ip| (*ip, pod.sandbox.clone())));
             let ipam = HostLocalIpam::new(used);
             let links = Vec::from_iter(existing.iter().map(|pod| (link_name(&pod.sandbox), pod.uid.clone())));
+            let source_filter = Arc::new(Mutex::new(SourceFilter::open(netns)?));
 
             Ok(PodNetwork {
                 netns: netns.map(Path::to_owned),
@@ -118,7 +123,8 @@ impl PodNetwork {
                 pod_cidrs: RwLock::default(),
                 ipam: parking_lot::Mutex::new(ipam),
                 existing: parking_lot::Mutex::new(existing),
-                source_filter: Mutex::new(SourceFilter::open(netns)?),
+                lan: Lan::new(netns, Arc::clone(&source_filter)),
+                source_filter,
                 cluster_filter: Mutex::new(ClusterFilter::open(netns)?),
                 fence: Arc::new(Fence::open(netns, &links)?),
                 firewall: RwLock::new(None),
@@ -272,7 +278,8 @@ impl PodNetwork {
             self.netlink.delete_link(&link).await?;
             hostfs::blocking::run(|| self.fence.delete(&link));
             let mut filter = self.source_filter.lock().await;
-            let ips = self.ipam.lock().release(sandbox);
+            let mut ips = self.ipam.lock().release(sandbox);
+            ips.extend(filter.secondary.iter().filter(|(other, _)| *other == link).map(|(_, ip)| *ip));
             for ip in ips {
                 filter.delete(&(link.clone(), ip)).await?;
             }

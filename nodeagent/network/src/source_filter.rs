@@ -8,6 +8,7 @@
 //! Further rules for pods belong into chains of their own in [`SourceFilter::fill`], which creates the whole table
 //! in one transaction.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,6 +35,8 @@ pub struct SourceFilter {
     socket: Arc<Mutex<Socket>>,
     /// Fingerprint of the table that this filter has created.
     fingerprint: Option<Fingerprint>,
+    /// Addresses of pods on the LAN, from which they answer their node.
+    pub(crate) secondary: BTreeSet<PodAddress>,
 }
 
 impl SourceFilter {
@@ -42,12 +45,17 @@ impl SourceFilter {
         let opened =
             netns::run_in(netns, Socket::open).map_err(NetError::of("enter the network namespace"))?;
         let socket = opened.map_err(NetError::of("open a netfilter netlink socket"))?;
-        Ok(SourceFilter { socket: Arc::new(Mutex::new(socket)), fingerprint: None })
+        Ok(SourceFilter {
+            socket: Arc::new(Mutex::new(socket)),
+            fingerprint: None,
+            secondary: BTreeSet::new(),
+        })
     }
 
     /// Creates or replaces the table in one transaction, so that the filter is never off. Other programs cannot remove
     /// it while this filter exists.
-    pub async fn replace(&mut self, pods: Vec<PodAddress>) -> Result<(), NetError> {
+    pub async fn replace(&mut self, mut pods: Vec<PodAddress>) -> Result<(), NetError> {
+        pods.extend(self.secondary.iter().cloned());
         let replace = move |socket: &Socket| {
             nftables::replace_owned_table(socket, FAMILY_INET, TABLE, |table| Self::fill(table, &pods))?;
             Fingerprint::read(socket, FAMILY_INET, TABLE, CHAIN)
@@ -93,8 +101,15 @@ impl SourceFilter {
         self.blocking(|socket| transaction.commit_rules(socket)).await
     }
 
+    /// Lets a pod send from an address that is no pod IP, also after [`SourceFilter::replace`].
+    pub async fn add_secondary(&mut self, pod: PodAddress) -> Result<(), NetError> {
+        let is_new = self.secondary.insert(pod.clone());
+        if is_new && self.fingerprint.is_some() { self.add(&pod).await } else { Ok(()) }
+    }
+
     /// Deletes a pod. Succeeds if it is unknown.
     pub async fn delete(&mut self, pod: &PodAddress) -> Result<(), NetError> {
+        self.secondary.remove(pod);
         let mut transaction = NftTransaction::with_family(FAMILY_INET, TABLE);
         transaction.delete_elements(set(IpFamily::of(pod.1)), std::iter::once(element(pod)));
         self.blocking(|socket| match transaction.commit_rules(socket) {

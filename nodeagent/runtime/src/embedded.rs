@@ -180,11 +180,7 @@ impl EmbeddedRuntime {
 
         // The pod network takes over the addresses of the sandboxes that still exist.
         let alive = sandboxes.iter().filter(|sandbox| paths.is_alive(sandbox, &boot_id));
-        let pods = alive.map(|sandbox| ExistingPod {
-            sandbox: sandbox.id.clone(),
-            uid: sandbox.pod_uid.clone(),
-            ips: sandbox.ips.clone(),
-        });
+        let pods = alive.map(ExistingPod::from);
         let network = PodNetwork::open(config.netns.as_deref(), pods.collect()).await?;
 
         let runtime = Arc::new_cyclic(|weak_self| EmbeddedRuntime {
@@ -216,6 +212,11 @@ impl EmbeddedRuntime {
                 if let Err(error) = self.paths.save_sandbox(&sandbox) {
                     tracing::warn!(sandbox = sandbox.id, %error, "cannot save that a sandbox is not ready");
                 }
+            }
+            if sandbox.ready
+                && let Err(error) = self.attach_to_lan(&sandbox).await
+            {
+                tracing::error!(sandbox = sandbox.id, %error, "cannot renew the DHCP leases of a pod; delete the pod");
             }
             self.lock().sandboxes.insert(sandbox.id.clone(), sandbox);
         }
@@ -371,6 +372,14 @@ impl ContainerRuntime for EmbeddedRuntime {
             None => Err(RuntimeError::NotFound { what: format!("sandbox {}", id.0) }),
         };
         futures::future::ready(found).boxed()
+    }
+
+    fn parent_interfaces(&self) -> RuntimeFuture<'_, Vec<String>> {
+        async { self.network.lan.parents().await.map_err(|error| network_error(error.into())) }.boxed()
+    }
+
+    fn network_status(&self, pod_uid: &str) -> Vec<cri::NetworkStatus> {
+        self.interfaces_of(pod_uid).unwrap_or_default()
     }
 
     fn create_container<'a>(

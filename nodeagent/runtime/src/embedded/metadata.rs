@@ -6,7 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use cri::{CgroupParent, IdMapping, SandboxConfig};
+use cri::{Attachment, CgroupParent, IdMapping, SandboxConfig};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,9 @@ pub struct SandboxRecord {
     pub netns: Option<PathBuf>,
     /// Pod IPs.
     pub ips: Vec<IpAddr>,
+    /// Further interfaces, on the LAN.
+    #[serde(default)]
+    pub attachments: Vec<Attachment>,
     /// Creation time.
     pub created_at: Timestamp,
     /// Whether the namespaces exist and the network is set up.
@@ -155,6 +158,7 @@ impl SandboxRecord {
             labels: config.labels,
             netns: None,
             ips: Vec::new(),
+            attachments: config.attachments,
             created_at: now,
             ready: false,
             pause: None,

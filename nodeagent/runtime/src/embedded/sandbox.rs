@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use cri::MIN_CPU_SHARES;
 use cri::sysctls;
-use cri::{CgroupParent, CgroupResources, RuntimeError, SandboxConfig, SandboxId, SandboxStatus};
+use cri::{
+    CgroupParent, CgroupResources, NetworkStatus, RuntimeError, SandboxConfig, SandboxId, SandboxStatus,
+};
 use hostnet::links::Netlink;
 use hostnet::netns;
 use jiff::Timestamp;
@@ -18,7 +20,7 @@ use super::metadata::{SandboxRecord, new_id, parent_cgroup};
 use super::user_namespace::{self, write_sysctl};
 use super::{EmbeddedRuntime, blocking, internal, network_error};
 use crate::shim::{bundle, kill_if_running, sys_start_time};
-use network::{NetworkError, docker_dns};
+use network::{ExistingPod, NetworkError, docker_dns};
 
 impl From<&SandboxRecord> for SandboxStatus {
     fn from(record: &SandboxRecord) -> SandboxStatus {
@@ -33,6 +35,12 @@ impl From<&SandboxRecord> for SandboxStatus {
             ips: record.ips.clone(),
             labels: record.labels.clone(),
         }
+    }
+}
+
+impl From<&SandboxRecord> for ExistingPod {
+    fn from(record: &SandboxRecord) -> ExistingPod {
+        ExistingPod { sandbox: record.id.clone(), uid: record.pod_uid.clone(), ips: record.ips.clone() }
     }
 }
 
@@ -92,10 +100,31 @@ impl EmbeddedRuntime {
             let pin = self.paths.sandbox(&record.id).join("ns/net");
             let added = self.network.add_pod(&record.id, &record.pod_uid, &pin, &socket, &record.ips);
             added.await.map_err(network_error)?;
+            self.attach_to_lan(&record).await?;
         }
         record.ready = true;
         self.paths.save_sandbox(&record).map_err(internal("cannot save the sandbox"))?;
         Ok(record)
+    }
+
+    /// Creates the further interfaces of a new sandbox, or takes over those of a ready one.
+    pub(super) async fn attach_to_lan(&self, record: &SandboxRecord) -> Result<(), RuntimeError> {
+        let pin = self.paths.sandbox(&record.id).join("ns/net");
+        for attachment in &record.attachments {
+            let attached = self.network.lan.attach(record.into(), &pin, attachment, !record.ready);
+            attached.await.map_err(|error| network_error(error.into()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the status of the interfaces of a pod. `None` without a ready sandbox.
+    pub(super) fn interfaces_of(&self, pod_uid: &str) -> Option<Vec<NetworkStatus>> {
+        let state = self.lock();
+        let record = state.sandboxes.values().find(|it| it.ready && it.pod_uid == pod_uid)?;
+        let [name, interface] = ["orlop", "eth0"].map(str::to_owned);
+        let own =
+            NetworkStatus { name, interface, ips: record.ips.clone(), default: true, ..Default::default() };
+        Some([vec![own], self.network.lan.status(&record.id)].concat())
     }
 
     fn create_namespaces(
@@ -176,6 +205,9 @@ impl EmbeddedRuntime {
             outcome?;
         }
         if !record.host_network {
+            let pin = self.paths.sandbox(id).join("ns/net");
+            let detached = self.network.lan.detach(id, &pin, &record.attachments);
+            detached.await.map_err(|error| network_error(error.into()))?;
             self.network.delete_pod(id).await.map_err(network_error)?;
             if let Some(hook) = self.network_hook.get() {
                 hook.remove(&(&record).into());

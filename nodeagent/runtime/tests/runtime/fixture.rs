@@ -211,6 +211,7 @@ impl RuntimeFixture {
             hostname: format!("pod-{next_id}"),
             host_network: false,
             previous_ips: Vec::new(),
+            attachments: Vec::new(),
             host_pid: false,
             host_ipc: false,
             share_process_namespace: false,
