@@ -105,7 +105,7 @@ impl VolumeManager {
             handle: volume.handle.clone(),
             paths: volume.paths(uid, driver.capabilities().stage),
             attach: policy.attach && !volume.is_inline,
-            is_host_network: pod::host_network(at.pod),
+            cannot_be_isolated: api_typed::pod::cannot_be_isolated(at.pod),
             phase: Phase::InUse,
         };
         self.update_table(|table| table.add(record.clone()))?;

@@ -37,7 +37,9 @@ pub enum MountRefusal {
     #[error("the volume may have failed over to its replica; waiting for the replica's node or a server")]
     NoLease,
     /// The primary has made a promise that it could not keep for the pod.
-    #[error("a pod with hostNetwork cannot be isolated; waiting until automatic failover is suspended")]
+    #[error(
+        "a pod with hostNetwork or an interface on the LAN cannot be isolated; waiting until automatic failover is suspended"
+    )]
     HostNetwork,
 }
 
@@ -108,9 +110,10 @@ impl Assignments {
 
         let mut unfenced = BTreeMap::new();
         for (name, state) in &mut self.volumes {
-            let host_pod = uses(mounts, name).find(|record| record.is_host_network);
-            let own =
-                host_pod.map(|_| "a pod of the volume has hostNetwork, and cannot be isolated".to_owned());
+            let host_pod = uses(mounts, name).find(|record| record.cannot_be_isolated);
+            let why =
+                "a pod of the volume has hostNetwork or an interface on the LAN, and cannot be isolated";
+            let own = host_pod.map(|_| why.to_owned());
             let cause = too_few.clone().or(own).or(obstacle.clone());
 
             // A restarted agent keeps a promise while no server answers, but makes none.
@@ -185,7 +188,7 @@ impl Assignments {
             Err(MountRefusal::Moving(record.primary.clone()))
         } else if !volume.may_mount(now) {
             Err(MountRefusal::NoLease)
-        } else if mount.is_host_network && volume.saved().fence != Fence::Off {
+        } else if mount.cannot_be_isolated && volume.saved().fence != Fence::Off {
             Err(MountRefusal::HostNetwork)
         } else {
             Ok(())
@@ -213,7 +216,7 @@ mod tests {
             handle: volume.into(),
             paths: VolumePaths { staging: None, target: format!("{pod}/{volume}").into() },
             attach: false,
-            is_host_network: false,
+            cannot_be_isolated: false,
             phase: Phase::Ready,
         }
     }
@@ -268,7 +271,7 @@ mod tests {
         let mut assignments = Assignments::default();
         list(&mut assignments, "1", &[("v", STANDBY)]);
         assignments.volumes.get_mut("v").unwrap().handle_acknowledgement("b", NOW, NOW);
-        let waiting = Record { is_host_network: true, phase: Phase::InUse, ..mount("r", "v") };
+        let waiting = Record { cannot_be_isolated: true, phase: Phase::InUse, ..mount("r", "v") };
         assert_eq!(assignments.check_mount(&waiting, NOW), Err(MountRefusal::HostNetwork));
 
         let mut mounts = mounts();

@@ -40,9 +40,9 @@ pub struct Record {
     pub paths: VolumePaths,
     /// Whether the volume is attached to the node, so that it belongs in `volumesInUse`.
     pub attach: bool,
-    /// Whether the pod has `hostNetwork`.
-    #[serde(default)]
-    pub is_host_network: bool,
+    /// Whether the pod has `hostNetwork` or an interface on the LAN.
+    #[serde(default, rename = "isHostNetwork")]
+    pub cannot_be_isolated: bool,
     /// Progress.
     pub phase: Phase,
 }
@@ -148,7 +148,7 @@ mod tests {
             handle: "h".into(),
             paths,
             attach: true,
-            is_host_network: false,
+            cannot_be_isolated: false,
             phase,
         }
     }

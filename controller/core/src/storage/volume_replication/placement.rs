@@ -287,10 +287,10 @@ impl Group<'_> {
             let claim = storage::claim_key(manual.object)?;
             return Some(format!("its pods also use the claim {}, whose failover is manual", claim.name));
         }
-        let pod = self
-            .pods()
-            .into_iter()
-            .find(|pod| pod.spec.as_ref().and_then(|it| it.host_network) == Some(true))?;
-        Some(format!("pod {} has hostNetwork, so its node cannot isolate it", pod.name()))
+        let pod = self.pods().into_iter().find(|pod| api_typed::pod::cannot_be_isolated(pod))?;
+        Some(format!(
+            "pod {} has hostNetwork or an interface on the LAN, so its node cannot isolate it",
+            pod.name()
+        ))
     }
 }
