@@ -110,6 +110,7 @@ async fn run_kubelet(
     tasks.spawn(local_provisioner::run(node.clone()));
     tasks.spawn(server::listener::run(pods.clone()));
     tasks.spawn(crate::shared_volumes::run(pods.clone()));
+    tasks.spawn(crate::network_attachments::run(node.clone()));
     tasks.spawn(tunnel::maintain_tunnels(node.config.tunnels.clone(), pods.clone()));
     let mut stop = node.config.stop.clone();
     let stop_pods = async {

@@ -30,6 +30,7 @@ mod log_search;
 mod machine;
 mod metrics;
 mod netns_tcp;
+mod network_attachments;
 mod node_lease;
 mod node_resources;
 mod node_shutdown;

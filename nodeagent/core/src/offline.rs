@@ -54,7 +54,8 @@ pub fn plan_saved_pod(
         SavedPodPlan::Wait("it has not run on this node, or was removed from it")
     } else if pod::restart_policy(pod) != RestartPolicy::Always {
         SavedPodPlan::Wait("its restartPolicy is not Always, and it may have finished")
-    } else if api_typed::pod::is_stateless(pod) || !is_replaceable(pod, volumes) {
+    } else if api_typed::pod::is_replica_without_data(pod) || !is_replaceable(pod, volumes) {
+        // An address on the LAN is no obstacle: it is probed before it is used.
         SavedPodPlan::Run
     } else {
         SavedPodPlan::Wait("it may have been replaced on another node, and must not run twice")

@@ -14,7 +14,7 @@ use nodeagent_core::{cri_config, network_files, pod, pod_fields};
 
 use super::{NodePods, has_selinux};
 use crate::context::KubeletContext;
-use crate::userns_manager;
+use crate::{network_attachments, userns_manager};
 
 /// Wait before a missing pod network is reported as an event. A new node gets its pod CIDR shortly after registration.
 const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,12 +71,15 @@ pub(super) async fn run_sandbox(
         node.recorder.event(pod, EventType::Warning, "DockerDNSUnavailable", error.to_string());
         None
     });
+    config.attachments =
+        network_attachments::resolve(node, pod).await.map_err(RunSandboxError::Attachments)?;
     let pod_dir = node.pod_dir(pod.uid());
     config.user_namespace = userns_manager::id_mapping(&pod_dir, pod)
         .map_err(|error| RunSandboxError::UserIds(Arc::new(error)))?;
 
     node.dra.prepare(pod).await.map_err(|error| RunSandboxError::ResourceClaims(Arc::new(error)))?;
     let status = node.runtime.run_sandbox(config).await?;
+    network_attachments::report(node, pod).await;
     let mut ips = node.pod_ips.lock();
     ips.insert(pod.uid().to_owned(), status.ips.clone());
     Ok(status)

@@ -60,6 +60,9 @@ pub enum RunSandboxError {
     /// The pod was terminated while it waited for the pod network. Contains why the network was not ready.
     #[error("{0}")]
     NetworkNotReady(String),
+    /// The pod's interfaces on the LAN are invalid, or their definitions cannot be read.
+    #[error(transparent)]
+    Attachments(Cause),
     /// The kernel would not accept the host name.
     #[error(transparent)]
     Hostname(#[from] HostnameTooLong),
