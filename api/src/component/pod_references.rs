@@ -84,6 +84,12 @@ pub fn references(pod: &Value) -> Vec<PodReference<'_>> {
     for volume in items(&spec["volumes"]) {
         add_volume(&mut found, pod, volume);
     }
+    // Error ignored: with an invalid annotation, the node reads no definition.
+    let networks =
+        cni_core::selections(text(&pod["metadata"]["annotations"][cni_core::NETWORKS])).unwrap_or_default();
+    found.extend(
+        networks.into_iter().map(|it| PodReference { resource: cni_core::RESOURCE, name: it.name.into() }),
+    );
     found
 }
 

@@ -25,6 +25,7 @@ mod mutating_admission_policy;
 mod mutating_admission_webhook;
 mod namespace_lifecycle;
 mod namespace_restore;
+mod network_attachments;
 mod node_declared_feature_validator;
 mod node_restriction;
 mod persistent_volume_claim_resize;
@@ -89,6 +90,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     mutating_admission_policy::PLUGIN,
     mutating_admission_webhook::PLUGIN,
     image_architectures::PLUGIN,
+    network_attachments::PLUGIN,
     idle_service::PLUGIN,
     replicated_claim::PLUGIN,
     ingress_annotations::PLUGIN,

@@ -44,6 +44,11 @@ fn invalid_replication_setting_of_a_claim_gets_a_warning() {
 }
 
 #[test]
+fn only_administrators_give_pods_an_interface_on_the_lan() {
+    check(include_str!("fixtures/networks.txt"));
+}
+
+#[test]
 fn images_and_builds_are_built_in_and_only_the_registry_writes_their_status() {
     check(include_str!("fixtures/images.txt"));
 }

@@ -90,6 +90,13 @@ pub(super) fn host_namespaces(pod: &PodView<'_>) -> Option<Violation> {
     (!shared.is_empty()).then(|| Violation { reason: "host namespaces", detail: shared.join(", ") })
 }
 
+/// Rejects interfaces on the LAN, which bypass NetworkPolicies. Kubernetes has no such check.
+pub(super) fn networks(pod: &PodView<'_>) -> Option<Violation> {
+    let networks = text(&pod.annotations[cni_core::NETWORKS]).trim();
+    let detail = || format!("annotation {}={networks}", cni_core::NETWORKS);
+    (!networks.is_empty()).then(|| Violation { reason: "interfaces on the LAN", detail: detail() })
+}
+
 pub(super) fn host_path(pod: &PodView<'_>) -> Option<Violation> {
     let volumes: Vec<&str> = items(&pod.spec["volumes"])
         .iter()

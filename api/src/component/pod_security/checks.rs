@@ -48,6 +48,7 @@ pub(super) fn violations(level: SecurityLevel, pod: &PodView<'_>) -> Vec<Violati
         (baseline::app_armor, true),
         (baseline::capabilities, !restricted_since(22)),
         (baseline::host_namespaces, true),
+        (baseline::networks, true),
         (baseline::host_path, !is_restricted),
         (baseline::host_ports, true),
         (baseline::probe_hosts, pod.minor >= 34),

@@ -7,6 +7,7 @@ use api::component::node_labels::node_may_set_label;
 use api::component::pod_references::{self, is_mirror};
 use api::json::fields::entries;
 use api_typed::annotations::SSH_DESTINATION;
+use api_typed::network_attachment::NETWORK_STATUS;
 use api_typed::node::{CONTROL_PLANE_LABEL, PROMOTION_ANNOTATION};
 use api_typed::reboot::REBOOT;
 use api_typed::replication::ASSIGNMENT_PREFIX;
@@ -69,13 +70,15 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
 }
 
 /// A node may not change labels or annotations through a subresource of any kind: authorization, controllers and
-/// commands rely on them. Subresources ignore owner references and finalizers.
+/// commands rely on them. Subresources ignore owner references and finalizers. The exception is the status of a pod's
+/// networks, on which nothing relies.
 fn check_subresource_metadata(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     for field in ["labels", "annotations"] {
         let after = &new["metadata"][field];
         let before = &old["metadata"][field];
-        if entries(after).chain(entries(before)).any(|(key, _)| after[key] != before[key]) {
+        let is_own = |key: &str| field == "annotations" && key == NETWORK_STATUS && call.is(kinds::POD);
+        if entries(after).chain(entries(before)).any(|(key, _)| after[key] != before[key] && !is_own(key)) {
             let kind = call.resource.kind.to_lowercase();
             let why = format!("node {own:?} cannot update {field} through {kind} {}", call.subresource());
             return Err(call.forbidden(meta(old, "name"), why));

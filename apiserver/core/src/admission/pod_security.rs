@@ -6,6 +6,7 @@
 use api::component::pod_security::policy::{self, LevelVersion, NamespacePolicy, SecurityLevel};
 use api::component::pod_security::{details, violations};
 use api::field_error::FieldError;
+use api_typed::network_attachment::NETWORKS;
 
 use super::plugin::prelude::*;
 use crate::{json_scan, storage_keys};
@@ -110,7 +111,7 @@ fn is_significant(new: &Value, old: &Value) -> bool {
         container["image"] != before["image"] || annotation(new, &key) != annotation(old, &key)
     };
     let lists = ["containers", "initContainers", "ephemeralContainers"];
-    annotation(new, POD) != annotation(old, POD)
+    [POD, NETWORKS].into_iter().any(|key| annotation(new, key) != annotation(old, key))
         || lists.into_iter().any(|list| {
             let new = items(&new["spec"][list]);
             let old = items(&old["spec"][list]);

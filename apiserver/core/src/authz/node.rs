@@ -1,6 +1,7 @@
 //! Node authorizer: an agent may read what the pods on its node need, and write the objects of its node.
 
 use api::component::pod_references;
+use api_typed::network_attachment;
 use serde_json::Value;
 
 use super::{AuthzAttributes, AuthzDecision};
@@ -41,6 +42,9 @@ pub fn authorize(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttribu
     }
     match (attributes.group, attributes.resource) {
         ("", "configmaps") | ("resource.k8s.io", "resourceclaims") => {
+            authorize_referenced(state, node, attributes)
+        }
+        (network_attachment::GROUP, network_attachment::RESOURCE) => {
             authorize_referenced(state, node, attributes)
         }
         ("", "secrets") if selects_gateway_fragments(attributes) => allow(),
@@ -94,7 +98,7 @@ fn selects_gateway_fragments(attributes: &AuthzAttributes<'_>) -> bool {
         && attributes.field_selector == "type=orlop.dev/gateway"
 }
 
-/// Secrets, ConfigMaps and claims: a node may read single objects that one of its pods refers to.
+/// Secrets, ConfigMaps, claims and networks: a node may read single objects that one of its pods refers to.
 fn authorize_referenced(
     state: &ClusterState<'_>,
     node: &str,

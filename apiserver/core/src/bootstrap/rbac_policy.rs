@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use api::kind::{Access, DefaultRole};
 use api::registry::{ResourceRegistry, ResourceVerb};
 use api_admin::logins;
+use api_typed::network_attachment;
 use serde_json::{Value, json};
 
 use crate::user::{AUTHENTICATED, MASTERS, NODES, UNAUTHENTICATED};
@@ -24,6 +25,8 @@ type RoleRuleSpec<'a> = (&'a [&'a str], &'a [&'a str], &'a [&'a str]);
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
 const EVENTS: RoleRuleSpec = (&["", "events.k8s.io"], &["events"], &["create", "patch", "update"]);
 
+/// Only `cluster-admin` may write these, because their pods bypass NetworkPolicies.
+const VIEW_NETWORKS: RoleRuleSpec = (&[network_attachment::GROUP], &[network_attachment::RESOURCE], READ);
 /// Permission of `edit` to act as a service account.
 const IMPERSONATE: RoleRuleSpec = (&[""], &["serviceaccounts"], &["impersonate"]);
 
@@ -232,7 +235,7 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
 /// Returns name, rules and labels of the roles for people, and of those that are aggregated into them.
 fn user_facing_roles() -> Vec<(&'static str, Vec<Value>, Value)> {
     let metrics = || rules_of(METRICS);
-    let view = [rules_of_role(DefaultRole::View), vec![rule(&registry::VIEW)]].concat();
+    let view = [rules_of_role(DefaultRole::View), vec![rule(&registry::VIEW), rule(&VIEW_NETWORKS)]].concat();
     let admin = rules_of_role(DefaultRole::Admin);
     let edit = [rules_of_role(DefaultRole::Edit), vec![rule(&IMPERSONATE), rule(&registry::EDIT)]].concat();
     let all_rules = vec![

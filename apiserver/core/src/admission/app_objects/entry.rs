@@ -8,6 +8,7 @@ use api::registry::{Resource, split_api_version};
 use api::status::Status;
 use api_admin::restore::RESTORE;
 use api_typed::app::{App, AppSpec, ObjectId, Revision, as_job};
+use api_typed::network_attachment;
 use bytes::Bytes;
 use http::StatusCode;
 
@@ -21,6 +22,8 @@ use crate::storage_keys;
 
 /// Annotation in which kubectl keeps a copy of an object.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// End of the refusal of a NetworkAttachmentDefinition.
+const NETWORK_ADVICE: &str = "; a network on the LAN bypasses NetworkPolicies, so ask an administrator of the cluster to deploy this change";
 
 /// Entry whose kind is served.
 pub(super) struct Entry<'a> {
@@ -172,8 +175,10 @@ pub(super) fn authorize(
     if authz::authorize(&call.state, call.user, &attributes).allowed() {
         return Ok(());
     }
-    Err(call
-        .forbidden(name_of(app), format!("{subject}: {}", authz::forbidden_message(call.user, &attributes))))
+
+    let why = authz::forbidden_message(call.user, &attributes);
+    let advice = if group == network_attachment::GROUP { NETWORK_ADVICE } else { "" };
+    Err(call.forbidden(name_of(app), format!("{subject}: {why}{advice}")))
 }
 
 /// Returns an object in the namespace of the request.

@@ -1,0 +1,64 @@
+//! NetworkAttachments: annotates a pod with what its interfaces on the LAN need, for the scheduler, and warns about a
+//! workload whose pods would wait for each other's addresses (ADR 083). Kubernetes has no such plugin.
+
+use api::component::shared_claims::concurrent_pods;
+use api::json::fields::text;
+use api_typed::json::FromJson as _;
+use api_typed::network_attachment::{
+    CLUSTER_NAMESPACE, GROUP, NETWORKS, RESOURCE, attachments, scheduling_annotations,
+};
+use k8s_openapi::api::core::v1::Pod;
+
+use super::plugin::prelude::*;
+use crate::errors;
+
+pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
+
+fn handles(admission: &Admission<'_>) -> bool {
+    admission.updates_subresource(kinds::POD, "status")
+        || [kinds::POD, kinds::DEPLOYMENT, kinds::DAEMON_SET].iter().any(|kind| admission.writes(kind))
+}
+
+fn networks(pod: &Value) -> &str {
+    text(&pod["metadata"]["annotations"][NETWORKS]).trim()
+}
+
+fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
+    if !admission.creates(kinds::POD) || networks(new).is_empty() {
+        return Ok(());
+    }
+    let call = admission.call;
+    let mut pod =
+        Pod::from_json(&new.to_string()).map_err(|error| errors::bad_request(&error.to_string()))?;
+    pod.metadata.namespace = Some(call.namespace().to_owned());
+
+    let cluster = admission.stored(kinds::NAMESPACE, CLUSTER_NAMESPACE).and_then(|it| object::parse(&it));
+    let config = |name: &str| {
+        let definition = object::find(call.state.snapshot, GROUP, RESOURCE, call.namespace(), name)?;
+        Some(text(&definition["spec"]["config"]).to_owned())
+    };
+    let found = attachments(&pod, cluster.as_ref().map_or("", |it| meta(it, "uid")), &config);
+    let annotations = object::map_field_mut(object::meta_mut(new), "annotations");
+    annotations
+        .extend(scheduling_annotations(found).map(|(key, value)| (key.to_owned(), Value::from(value))));
+    Ok(())
+}
+
+fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
+    let old = admission.attributes.old;
+    if admission.call.is(kinds::POD) && !old.is_null() && networks(new) != networks(old) {
+        return Err(
+            admission.forbidden(new, format!("the annotation {NETWORKS} cannot change; replace the pod"))
+        );
+    }
+
+    if !networks(&new["spec"]["template"]).is_empty()
+        && new["spec"] != old["spec"]
+        && let Some((cause, advice)) = concurrent_pods(new)
+    {
+        admission.warnings.push(format!(
+            "{cause} have the same addresses on the LAN, so only one is scheduled while the other stays Pending; use {advice}"
+        ));
+    }
+    Ok(())
+}
