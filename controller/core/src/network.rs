@@ -5,6 +5,7 @@ pub mod endpoint;
 pub mod endpoint_slice;
 pub mod gateway;
 pub mod load_balancer;
+pub mod network_attachment;
 pub mod node_ipam;
 pub mod rules;
 pub mod scale_to_zero;

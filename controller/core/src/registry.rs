@@ -28,6 +28,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| network::scale_to_zero::ScaleToZeroController::default());
     registry.add(|_| network::dns_service::DnsServiceController);
     registry.add(network::load_balancer::LoadBalancerController::new);
+    registry.add(|_| network::network_attachment::NetworkAttachmentController);
     registry.add(|_| network::gateway::classes::ClassController);
     registry.add(|_| network::gateway::ingress::IngressController::default());
     registry.add(|_| network::gateway::gateway_api::GatewayController::default());

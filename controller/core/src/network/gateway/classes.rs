@@ -1,13 +1,15 @@
-//! Creates the IngressClass and the GatewayClass `orlop`, and the CRD of Traefik's Middleware.
+//! Creates the IngressClass and the GatewayClass `orlop`, and the CRDs of Traefik's Middleware and Multus'
+//! NetworkAttachmentDefinition.
 
 use annotations_core::class::{CLASS_ANNOTATION, Class, IS_DEFAULT, OWN_CLASS as CLASS};
 use annotations_core::reading::{Finding, misplaced};
 use api::rbac::Rule;
 use api_typed::gateway_api::{GROUP, GatewayClass};
+use api_typed::network_attachment::NetworkAttachmentDefinition;
 use api_typed::object::{Object as _, Resource as _};
 use api_typed::traefik::Middleware;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::CONTROLLER_NAME;
 use super::annotations::{has_pair, pairs};
@@ -34,7 +36,10 @@ impl Controller for ClassController {
 
     fn watches(w: &mut impl Watches<Self>) {
         w.api_resources(|_, _, _| {
-            [IngressClass::kind(&()), GatewayClass::kind(&()), Middleware::kind(&())].map(Key::cluster).into()
+            let networks = NetworkAttachmentDefinition::kind(&());
+            [IngressClass::kind(&()), GatewayClass::kind(&()), Middleware::kind(&()), networks]
+                .map(Key::cluster)
+                .into()
         })
         .maps::<IngressClass>(|_, _| vec![Key::cluster(IngressClass::kind(&()))])
         .maps::<GatewayClass>(|_, _| vec![Key::cluster(GatewayClass::kind(&()))]);
@@ -49,7 +54,13 @@ impl Controller for ClassController {
         } else {
             // The kind is missing until the next discovery.
             plan.has_next_stage = true;
-            middleware_crd(cache)
+            if *key.name == *Middleware::kind(&()) {
+                crd(cache, &RestMapping::of::<Middleware>(), json!({}))
+            } else {
+                let names =
+                    json!({"singular": "network-attachment-definition", "shortNames": ["net-attach-def"]});
+                crd(cache, &RestMapping::of::<NetworkAttachmentDefinition>(), names)
+            }
         };
         plan.push_parallel(write.into_iter().collect());
         plan
@@ -121,14 +132,16 @@ fn crds() -> RestMapping {
     )
 }
 
-/// Returns the write that creates the CRD of Middleware, if the kind is missing. It has no schema, because the Ingress
-/// controller must see unknown options. Traefik's own CRD can replace it.
-fn middleware_crd(cache: &Cache) -> Option<PlannedWrite> {
+/// Returns the write that creates a CRD with these further `names`, if its kind is missing. It has no schema, because the
+/// Ingress controller must see unknown options. The CRD of Traefik or Multus can replace it.
+fn crd(cache: &Cache, kind: &RestMapping, mut names: Value) -> Option<PlannedWrite> {
     let resource = crds();
-    let kind = RestMapping::of::<Middleware>();
-    if !cache.resources().serves(&resource) || cache.resources().serves(&kind) {
+    if !cache.resources().serves(&resource) || cache.resources().serves(kind) {
         return None;
     }
+
+    names["kind"] = json!(kind.kind);
+    names["plural"] = json!(kind.plural);
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let object = json!({
         "apiVersion": resource.api_version(),
@@ -137,7 +150,7 @@ fn middleware_crd(cache: &Cache) -> Option<PlannedWrite> {
         "spec": {
             "group": kind.group,
             "scope": "Namespaced",
-            "names": {"kind": kind.kind, "plural": kind.plural},
+            "names": names,
             "versions": [{"name": kind.version, "served": true, "storage": true, "schema": schema}],
         },
     });
@@ -182,13 +195,15 @@ mod tests {
     }
 
     #[test]
-    fn crd_of_middleware_is_created_unless_the_kind_exists() {
-        let mut cluster = FakeCluster::new(1, &[ClassController::NAME]);
-        let key = Key::cluster(Middleware::kind(&()));
-        cluster.serve(&[crds()]);
-        assert_eq!(cluster.plan::<ClassController>(&key).actions().count(), 1);
-        cluster.serve(&[crds(), RestMapping::of::<Middleware>()]);
-        assert_eq!(cluster.plan::<ClassController>(&key).actions().count(), 0);
+    fn crd_is_created_unless_its_kind_exists() {
+        for kind in [RestMapping::of::<Middleware>(), RestMapping::of::<NetworkAttachmentDefinition>()] {
+            let mut cluster = FakeCluster::new(1, &[ClassController::NAME]);
+            let key = Key::cluster(kind.kind.to_string());
+            cluster.serve(&[crds()]);
+            assert_eq!(cluster.plan::<ClassController>(&key).actions().count(), 1);
+            cluster.serve(&[crds(), kind]);
+            assert_eq!(cluster.plan::<ClassController>(&key).actions().count(), 0);
+        }
     }
 
     #[test]

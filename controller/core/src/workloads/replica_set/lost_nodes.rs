@@ -7,6 +7,7 @@ use std::time::Duration;
 use api::component::disruption::REPLACES;
 use api::component::taints::{DEFAULT_TOLERATION_SECONDS, NO_EXECUTE, NOT_READY, Taint, UNREACHABLE};
 use api_typed::component::toleration;
+use api_typed::network_attachment::has_networks;
 use api_typed::node::taints;
 use api_typed::object::{Object as _, TypedObject};
 use api_typed::pod::{is_active, is_stateless, node_name};
@@ -107,6 +108,10 @@ impl LostNode {
 
     /// Returns why a pod of this node must not get a replacement while it exists, or `None` if it may.
     pub fn exemption(self, set: &ReplicaSet, pod: &Pod) -> Option<&'static str> {
+        if has_networks(pod) {
+            return Some("it has an address on the LAN");
+        }
+
         let template = set.spec.template.as_ref().and_then(|template| template.spec.as_ref());
         // Admission adds a toleration to every pod. One that is longer than the default was somebody's choice.
         let is_longer = |toleration: &Toleration| {
