@@ -206,4 +206,5 @@ fn has_same_effect(old: &PodInfo, new: &PodInfo) -> bool {
         && old.labels == new.labels
         && old.requests == new.requests
         && old.ports == new.ports
+        && old.lan_addresses == new.lan_addresses
 }

@@ -194,6 +194,7 @@ plugins! {
     taint_toleration::TaintToleration,
     node_affinity::NodeAffinity,
     node_ports::NodePorts,
+    network_attachments::NetworkAttachments,
     node_resources_fit::NodeResourcesFit,
     volume_restrictions::VolumeRestrictions,
     node_volume_limits::NodeVolumeLimits,

@@ -13,6 +13,7 @@ use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
 use api::component::taints::Taint;
 use api_typed::component;
 use api_typed::devices::{extended_claim_name, pod_device_claims};
+use api_typed::network_attachment::{ADDRESSES, PARENTS};
 use api_typed::object::{Object, ObjectKey};
 use api_typed::pod::{is_terminal, node_name, phase};
 use api_typed::storage::pod_claims;
@@ -63,6 +64,10 @@ pub struct PodInfo {
     pub requests: PodRequests,
     /// Requested host ports.
     pub ports: Vec<HostPort>,
+    /// Interfaces that the node must have, for those of the pod on the LAN.
+    pub lan_parents: Vec<String>,
+    /// MAC and IP addresses on the LAN.
+    pub lan_addresses: Vec<String>,
     /// PersistentVolumeClaims, each once.
     pub claims: Vec<ClaimUse>,
     /// ResourceClaims.
@@ -148,6 +153,8 @@ impl PodInfo {
             scheduler: spec.scheduler_name.clone().unwrap_or_else(|| "default-scheduler".to_owned()),
             requests: PodRequests::of(pod),
             ports: ports(spec),
+            lan_parents: list(pod, PARENTS),
+            lan_addresses: list(pod, ADDRESSES),
             claims: claims(pod),
             device_claims: pod_device_claims(pod)
                 .map(|it| DeviceClaimUse {
@@ -186,6 +193,11 @@ fn ports(spec: &PodSpec) -> Vec<HostPort> {
     ports.sort();
     ports.dedup();
     ports
+}
+
+/// Returns the items of an annotation that are separated by commas.
+fn list(pod: &Pod, annotation: &str) -> Vec<String> {
+    pod.annotation(annotation).unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
 }
 
 fn claims(pod: &Pod) -> Vec<ClaimUse> {

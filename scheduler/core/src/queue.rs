@@ -295,6 +295,7 @@ fn may_become_schedulable(old: &PodInfo, new: &PodInfo) -> bool {
         || old.equivalence_class.id != new.equivalence_class.id
         || old.requests != new.requests
         || old.ports != new.ports
+        || (&old.lan_parents, &old.lan_addresses) != (&new.lan_parents, &new.lan_addresses)
         || old.device_claims != new.device_claims
 }
 
