@@ -21,6 +21,7 @@ mod values;
 mod variables;
 
 use api_typed::condition::{Condition as _, HasConditions as _};
+use api_typed::network_attachment::{NETWORK_STATUS, NETWORKS, status_error};
 use api_typed::object::Object as _;
 use api_typed::pod::{holds_state, is_ready, is_terminal, node_name, phase};
 use api_typed::pod_failure::{is_lost, is_stopped_by_node, is_stuck_terminating};
@@ -39,6 +40,8 @@ use crate::context::{Context, ExplainResult};
 
 /// Reason of a pod whose start is overdue, without a known cause.
 pub(crate) const NOT_STARTED: &str = "NotStarted";
+/// Reason of a pod whose interface on the LAN does not work.
+const LAN_FAILS: &str = "NetworkAttachmentFails";
 /// Seconds for which a node's failures to set up a pod count as part of its start.
 const SETUP_RETRY_SECONDS: i64 = 30;
 /// Seconds after which a pod that makes no visible progress no longer counts as starting.
@@ -80,6 +83,8 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
     findings.extend(resources::notices(&subject, &containers));
     findings.extend(config::notices(&subject, &containers));
     if is_ready(pod) {
+        let lan_error = pod.annotation(NETWORK_STATUS).and_then(status_error);
+        findings.extend(lan_error.map(|error| Finding::broken(LAN_FAILS, subject.id(), error)));
         findings.extend(volume_notice(&subject));
         findings.extend(containers.iter().flat_map(paths::notices));
         if findings.is_empty() {
@@ -195,7 +200,11 @@ fn setting_up(subject: &Subject<'_>) -> Finding {
             ["configmap \"", "secret \"", "non-existent"].iter().any(|part| event.message.contains(part));
         is_setup_failure(event) && !(is_about_config && is_config_complete)
     });
+    let is_about_lan = |text: &str| text.contains("NetworkAttachmentDefinition") || text.contains(NETWORKS);
     let (verdict, reason, message) = match failure {
+        Some(event) if is_about_lan(&event.message) && (age > SETUP_RETRY_SECONDS || event.count > 1) => {
+            (Verdict::Broken, LAN_FAILS, "cannot get its interface on the LAN".to_owned())
+        }
         Some(event)
             if age > SETUP_RETRY_SECONDS
                 || (event.count > 1 && !mentions(&event.message, &TRANSIENT_ERRORS)) =>

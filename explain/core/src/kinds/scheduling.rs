@@ -259,6 +259,8 @@ impl Unschedulable<'_> {
             Obstacle::Insufficient => self.insufficient(node, subject),
             Obstacle::TooManyPods => self.too_many_pods(node),
             Obstacle::HostPort => self.host_port(subject),
+            Obstacle::NoParent => self.no_parent(node, subject),
+            Obstacle::AddressInUse => self.address_in_use(subject),
             Obstacle::PodAffinity => self.pod_affinity(subject),
             Obstacle::AntiAffinity => self.anti_affinity(node, subject),
             Obstacle::Repelled => self.repelled(node, subject),

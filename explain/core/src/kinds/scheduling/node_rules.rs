@@ -3,6 +3,7 @@
 use api::component::platform::ARCHITECTURES;
 use api::component::taints::PREFER_NO_SCHEDULE;
 use api_typed::local_volume::node_of;
+use api_typed::network_attachment::INTERFACE_LABEL;
 use api_typed::object::Object as _;
 use api_typed::shared_volume::{SERVER_LABEL, is_shared};
 use api_typed::size::human_size;
@@ -92,6 +93,14 @@ impl Unschedulable<'_> {
         }
         findings.extend(self.other_architecture(node));
         findings
+    }
+
+    pub(super) fn no_parent(&self, node: &NodeInfo, parent: &str) -> Finding {
+        let own = enumerate(node.labels.keys().filter_map(|key| key.strip_prefix(INTERFACE_LABEL)));
+        let message = format!("needs the parent interface {parent}, which {} does not have", node.name);
+        self.about_template("NoParentInterface", "metadata.annotations", message)
+            .evidence(format!("the usable interfaces of {} are [{own}]", node.name))
+            .advice("correct master in the NetworkAttachmentDefinition, or parent in the Compose file")
     }
 
     fn other_architecture(&self, node: &NodeInfo) -> Option<Finding> {

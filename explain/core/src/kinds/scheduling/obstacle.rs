@@ -21,6 +21,10 @@ pub(super) enum Obstacle {
     Insufficient,
     TooManyPods,
     HostPort,
+    /// The node lacks the parent of an interface on the LAN.
+    NoParent,
+    /// Another pod has an address on the LAN.
+    AddressInUse,
     PodAffinity,
     /// The anti-affinity of the pod itself.
     AntiAffinity,
@@ -51,6 +55,8 @@ impl Obstacle {
             "TaintToleration" => Self::Taint,
             "NodeAffinity" => Self::Selector,
             "NodePorts" => Self::HostPort,
+            "NetworkAttachments" if rule.message.contains("parent") => Self::NoParent,
+            "NetworkAttachments" => Self::AddressInUse,
             "NodeResourcesFit" if subject.is_empty() => Self::TooManyPods,
             "NodeResourcesFit" if rule.resolved_by_preemption => Self::Insufficient,
             "NodeResourcesFit" => Self::NodeTooSmall,
@@ -74,11 +80,11 @@ impl Obstacle {
             Self::Cordon => 2,
             Self::NodeCondition => 3,
             Self::AntiAffinity | Self::Repelled | Self::Spread | Self::HostPort | Self::ClaimInUse => 8,
-            Self::Insufficient | Self::TooManyPods => 10,
+            Self::Insufficient | Self::TooManyPods | Self::AddressInUse => 10,
             Self::Taint | Self::Other => 25,
             Self::NodeTooSmall | Self::NoTopologyLabel | Self::Storage => 50,
             Self::PodAffinity => 100,
-            Self::Selector => 200,
+            Self::Selector | Self::NoParent => 200,
             Self::VolumeElsewhere => 1000,
         }
     }
@@ -109,6 +115,8 @@ pub(super) fn describe(reason: &Reason, claims: &str) -> String {
         }
         Obstacle::Selector => "not selected by the node selector or node affinity".to_owned(),
         Obstacle::HostPort => format!("host port {subject} is in use"),
+        Obstacle::NoParent => format!("no interface {subject}"),
+        Obstacle::AddressInUse => format!("the address {subject} is in use"),
         Obstacle::PodAffinity => "no pod that the pod affinity requires".to_owned(),
         Obstacle::AntiAffinity => "excluded by the pod's anti-affinity".to_owned(),
         Obstacle::Repelled => "excluded by the anti-affinity of another pod".to_owned(),

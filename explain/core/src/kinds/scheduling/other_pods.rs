@@ -135,6 +135,15 @@ impl Unschedulable<'_> {
         self.about_template("ClaimInUse", "spec.volumes", message)
     }
 
+    pub(super) fn address_in_use(&self, address: &str) -> Finding {
+        let blockers = self.placed(|pod| pod.info.lan_addresses.iter().any(|used| used == address));
+        let message =
+            format!("needs the LAN address {address}, which is in use by {}", self.names(&blockers));
+        let finding = self.about_template("AddressInUse", "metadata.annotations", message);
+        self.with_fewer_replicas(finding, &blockers)
+            .advice("stop the other pod, or choose another address; a Deployment needs the strategy Recreate")
+    }
+
     /// Adds the fix to run only as many replicas as are placed, if these are what the pod conflicts with.
     fn with_fewer_replicas(&self, finding: Finding, blockers: &[&PlacedPod]) -> Finding {
         let workload = &self.template.object;
