@@ -20,6 +20,7 @@ mod ingress;
 mod inputs;
 mod keys;
 mod lifecycle;
+mod macvlan;
 mod member;
 mod mounts;
 mod names;

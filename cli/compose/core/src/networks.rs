@@ -5,6 +5,7 @@ use compose_model::Network;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
+use crate::macvlan;
 use crate::names::object_name;
 use crate::template::Template;
 use crate::workload::Workload;
@@ -20,15 +21,15 @@ pub(crate) fn add_policies(cx: &mut Context<'_>) {
     for (name, network) in networks {
         let key = Key::new(&network.source, format!("networks.{name}"));
         match network.driver.as_deref() {
-            None | Some("bridge" | "overlay") => {}
-            Some("macvlan" | "ipvlan" | "host") => cx.refuse(
-                &key.at("driver"),
-                "pods have no addresses in the network of the nodes; remove the key, and publish ports",
-            ),
+            None | Some("bridge" | "overlay" | "macvlan") => {}
+            Some("ipvlan" | "host") => {
+                cx.refuse(&key.at("driver"), "is not supported; use macvlan, or publish ports")
+            }
             Some(_) => {
                 cx.warn(&key.at("driver"), "is ignored: networks are NetworkPolicies, and have no driver")
             }
         }
+        macvlan::check_options(cx, &key, network);
         if network.external {
             cx.warn(&key.at("external"), "the services of another project have the names SERVICE.PROJECT");
         }
@@ -51,6 +52,7 @@ pub(crate) fn add_policies(cx: &mut Context<'_>) {
 
 /// Adds the labels of a pod's networks, and the policy for what reaches it from outside of them.
 pub(crate) fn attach<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, template: &mut Template) {
+    macvlan::attach(cx, workload, template);
     let networks = &workload.main.service.networks;
     for name in networks.keys() {
         let shared = cx.project.networks.get(name).and_then(|network| shared_label(cx, name, network));

@@ -172,7 +172,8 @@ services:
         priority: 1
       two: {}
 networks:
-  one: {driver: macvlan, driver_opts: {a: b}, enable_ipv4: false, enable_ipv6: true, internal: true, ipam: {driver: default}}
+  one: {driver: macvlan, driver_opts: {parent: eth0}, enable_ipv4: false, enable_ipv6: true, internal: true,
+    ipam: {config: [{subnet: 192.0.2.0/24}]}}
   two: {external: true, name: other}
 ---
 services:
