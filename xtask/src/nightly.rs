@@ -71,7 +71,8 @@ const STAGES: &[Stage] = &[
         name: "trials",
         needs: &[
             CONTAINERS,
-            &[BASH, BUSYBOX, CURL, E2FSCK, IP, KUBECTL, LOOP_DEVICES, NFT, OPENSSL, PGBENCH, PYTHON, UNSHARE],
+            &[BASH, BUSYBOX, CURL, DNSMASQ, E2FSCK, IP, KUBECTL, LOOP_DEVICES],
+            &[NFT, OPENSSL, PGBENCH, PYTHON, UNSHARE],
         ],
         run: trials,
     },
