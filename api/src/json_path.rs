@@ -1,38 +1,78 @@
-//! JSON paths, which CRDs use to refer to fields: `.spec.replicas`, `.status.conditions[?(@.type=="Ready")].status`.
-
-use std::cmp::Ordering;
+//! JSONPath in the dialect of Kubernetes: kubectl's templates, which are text with expressions in `{…}`, and the paths
+//! by which CRDs refer to fields.
 
 use serde_json::Value;
 
-/// Parsed JSON path.
+mod eval;
+mod parse;
+
+pub use eval::{compare, eval_error};
+
+type Result<T> = std::result::Result<T, JsonPathError>;
+
+/// Template that is invalid, or cannot be applied to a value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct JsonPathError(String);
+
+/// Parsed path of a CRD: `.spec.replicas`, `.status.conditions[?(@.type=="Ready")].status`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JsonPath {
     text: Box<str>,
-    segments: Vec<JsonPathSegment>,
+    segments: Vec<PathSegment>,
+}
+
+/// Parsed template.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Template(Vec<TemplateNode>);
+
+/// Part of a template.
+#[derive(Clone, Debug, PartialEq)]
+enum TemplateNode {
+    /// Literal text.
+    Text(String),
+    /// Values that a path finds, separated by blanks.
+    Path(Vec<PathSegment>),
+    /// `{range …}…{end}`: the body, once for each value that the path finds.
+    Range(Vec<PathSegment>, Vec<TemplateNode>),
+}
+
+/// Segment of a path. Maps each value to the values that it selects.
+#[derive(Clone, Debug, PartialEq)]
+enum PathSegment {
+    /// Field of an object.
+    Field(String),
+    /// All fields or items (`*`).
+    Wildcard,
+    /// Item of a list; negative indexes count from the end.
+    Index(i64),
+    /// Items from start to end (exclusive), with a step.
+    Slice(Option<i64>, Option<i64>, i64),
+    /// Values that any of the segments selects.
+    Union(Vec<PathSegment>),
+    /// Items for which the comparison is true, or for which the operand exists if there is no comparison.
+    Filter(Operand, Option<(&'static str, Operand)>),
+    /// The value and all nested objects and lists (`..`).
+    Recursive,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum JsonPathSegment {
-    Field(Box<str>),
-    /// List index; a negative one counts from the end.
-    Index(i64),
-    All,
-    /// List items that match a condition.
-    Filter(Vec<JsonPathSegment>, Option<(&'static str, Value)>),
+enum Operand {
+    Path(Vec<PathSegment>),
+    Literal(Value),
 }
-
-/// Longer operators come first, because the first match counts.
-const OPERATORS: [&str; 6] = ["==", "!=", "<=", ">=", "<", ">"];
 
 // === impl JsonPath ===
 
 impl JsonPath {
-    /// Parses a path; `None` if it is invalid.
+    /// Parses a path, with or without braces and leading dot; `None` if it is invalid, or has slices, unions or `..`.
     pub fn parse(text: &str) -> Option<JsonPath> {
         let inner = text.trim();
         let inner = inner.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(inner);
-        let segments = segments(inner.strip_prefix('$').unwrap_or(inner))?;
-        Some(JsonPath { text: text.into(), segments })
+        let dot = if inner.starts_with(['.', '[', '$']) { "" } else { "." };
+        // Error ignored: callers only need to know that the path is invalid.
+        let segments = parse::path(&format!("{dot}{inner}")).ok()?;
+        segments.iter().all(is_simple).then(|| JsonPath { text: text.into(), segments })
     }
 
     /// Returns the path as it was written.
@@ -40,190 +80,86 @@ impl JsonPath {
         &self.text
     }
 
-    /// Returns the first value at the path.
+    /// Returns the first value at the path; `None` also if an index is out of bounds.
     pub fn first<'v>(&self, value: &'v Value) -> Option<&'v Value> {
-        select(&self.segments, value).into_iter().next()
+        eval::walk(&self.segments, vec![value]).ok()?.into_iter().next()
     }
 
     /// Returns the field names if the path consists only of fields.
     pub fn fields(&self) -> Option<Vec<&str>> {
         self.segments
             .iter()
-            .map(|segment| if let JsonPathSegment::Field(name) = segment { Some(&**name) } else { None })
+            .map(|segment| if let PathSegment::Field(name) = segment { Some(name.as_str()) } else { None })
             .collect()
     }
 }
 
-fn select<'v>(segments: &[JsonPathSegment], value: &'v Value) -> Vec<&'v Value> {
-    let mut values = vec![value];
-    for segment in segments {
-        values = values.into_iter().flat_map(|value| select_segment(segment, value)).collect();
-    }
-    values
-}
-
-fn select_segment<'v>(segment: &JsonPathSegment, value: &'v Value) -> Vec<&'v Value> {
-    match (segment, value) {
-        (JsonPathSegment::Field(name), Value::Object(map)) => map.get(&**name).into_iter().collect(),
-        (JsonPathSegment::Index(at), Value::Array(items)) => {
-            let at = if *at < 0 { items.len() as i64 + at } else { *at };
-            usize::try_from(at).ok().and_then(|at| items.get(at)).into_iter().collect()
+/// Whether a CRD may use a segment. The server evaluates such paths, so none may visit a value more than once.
+fn is_simple(segment: &PathSegment) -> bool {
+    match segment {
+        PathSegment::Field(_) | PathSegment::Wildcard | PathSegment::Index(_) => true,
+        PathSegment::Filter(Operand::Path(path), None | Some((_, Operand::Literal(_)))) => {
+            path.iter().all(is_simple)
         }
-        (JsonPathSegment::All, Value::Array(items)) => items.iter().collect(),
-        (JsonPathSegment::All, Value::Object(map)) => map.values().collect(),
-        (JsonPathSegment::Filter(path, condition), Value::Array(items)) => items
-            .iter()
-            .filter(|item| match (select(path, item).first(), condition) {
-                (Some(value), Some((operator, expected))) => compare(value, operator, expected),
-                (found, None) => found.is_some(),
-                (None, Some(_)) => false,
-            })
-            .collect(),
-        _ => Vec::new(),
+        _ => false,
     }
 }
 
-fn compare(value: &Value, operator: &str, expected: &Value) -> bool {
-    let order = match (value, expected) {
-        (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
-        (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
-        (a, b) if a == b => Some(Ordering::Equal),
-        _ => None,
-    };
-    match order {
-        Some(Ordering::Less) => matches!(operator, "<" | "<=" | "!="),
-        Some(Ordering::Equal) => matches!(operator, "==" | "<=" | ">="),
-        Some(Ordering::Greater) => matches!(operator, ">" | ">=" | "!="),
-        None => operator == "!=",
-    }
-}
+// === impl Template ===
 
-fn segments(text: &str) -> Option<Vec<JsonPathSegment>> {
-    let mut segments = Vec::new();
-    let mut rest = text;
-    while !rest.is_empty() {
-        if let Some(after) = rest.strip_prefix('[') {
-            let end = closing_bracket(after)?;
-            segments.push(bracket(after[..end].trim())?);
-            rest = &after[end + 1..];
-            continue;
+impl Template {
+    /// Parses a template.
+    pub fn parse(text: &str) -> Result<Self> {
+        parse::template(text).map(Self).map_err(|reason| parse_error(text, &reason))
+    }
+
+    /// Parses a single path, with or without braces and leading dot.
+    pub fn relaxed(text: &str) -> Result<Self> {
+        let inner = text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text);
+        let inner = inner.strip_prefix('.').unwrap_or(inner);
+        if inner.is_empty() || inner.contains(['{', '}']) {
+            return Err(parse_error(text, "it must be one path such as .metadata.name"));
         }
-        rest = rest.strip_prefix('.').or_else(|| segments.is_empty().then_some(rest))?;
-        if rest.is_empty() && segments.is_empty() {
-            break;
-        }
-        if rest.starts_with('[') {
-            continue;
-        }
-        let (name, after) = name(rest);
-        match name.as_str() {
-            "" => return None,
-            "*" => segments.push(JsonPathSegment::All),
-            name => segments.push(JsonPathSegment::Field(name.into())),
-        }
-        rest = after;
+        let dot = if inner.starts_with('[') { "" } else { "." };
+        Self::parse(&format!("{{{dot}{inner}}}"))
     }
-    Some(segments)
+
+    /// Applies the template to a value. Missing fields result in empty text.
+    pub fn render(&self, value: &Value) -> Result<String> {
+        let mut out = String::new();
+        eval::render(&self.0, value, &mut out)?;
+        Ok(out)
+    }
+
+    /// Fails if the template names a field that the value does not have.
+    pub fn require_fields(&self, value: &Value) -> Result<()> {
+        eval::require_fields(&self.0, value)
+    }
+
+    /// Returns all values that the paths of the template find.
+    pub fn find<'a>(&self, value: &'a Value) -> Result<Vec<&'a Value>> {
+        let mut found = Vec::new();
+        for node in &self.0 {
+            if let TemplateNode::Path(steps) = node {
+                found.extend(eval::walk(steps, vec![value])?);
+            }
+        }
+        Ok(found)
+    }
 }
 
-/// Parses a field name up to the next segment. A backslash escapes the next character.
-fn name(text: &str) -> (String, &str) {
-    let mut name = String::new();
-    let mut chars = text.char_indices();
-    while let Some((at, ch)) = chars.next() {
-        match ch {
-            '.' | '[' => return (name, &text[at..]),
-            '\\' => name.extend(chars.next().map(|(_, ch)| ch)),
-            ch => name.push(ch),
-        }
-    }
-    (name, "")
+fn parse_error(template: &str, reason: &str) -> JsonPathError {
+    JsonPathError(format!("error parsing jsonpath {template}, {reason}"))
 }
 
-/// Returns the position of the matching closing bracket.
-fn closing_bracket(text: &str) -> Option<usize> {
-    let mut depth = 0;
-    let mut quoted = None;
-    for (at, ch) in text.char_indices() {
-        match (quoted, ch) {
-            (Some(mark), ch) if mark == ch => quoted = None,
-            (Some(_), _) => {}
-            (None, '\'' | '"') => quoted = Some(ch),
-            (None, '[') => depth += 1,
-            (None, ']') if depth == 0 => return Some(at),
-            (None, ']') => depth -= 1,
-            _ => {}
-        }
+/// Formats a value for template output: strings without quotes, objects and lists as JSON.
+pub fn text_of(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Null => String::new(),
+        other => other.to_string(),
     }
-    None
-}
-
-fn bracket(text: &str) -> Option<JsonPathSegment> {
-    if text == "*" {
-        return Some(JsonPathSegment::All);
-    }
-    if let Some(name) = unquoted(text) {
-        return Some(JsonPathSegment::Field(name.into()));
-    }
-    if let Some(condition) = text.strip_prefix("?(").and_then(|rest| rest.strip_suffix(')')) {
-        return filter(condition.trim());
-    }
-    text.parse().ok().map(JsonPathSegment::Index)
-}
-
-fn unquoted(text: &str) -> Option<&str> {
-    ['\'', '"'].iter().find_map(|mark| text.strip_prefix(*mark)?.strip_suffix(*mark))
-}
-
-fn filter(text: &str) -> Option<JsonPathSegment> {
-    let text = text.strip_prefix('@')?;
-    let found = OPERATORS.into_iter().filter_map(|operator| Some((text.find(operator)?, operator)));
-    let Some((at, operator)) = found.min_by_key(|(at, _)| *at) else {
-        return Some(JsonPathSegment::Filter(segments(text.trim())?, None));
-    };
-    let expected = text[at + operator.len()..].trim();
-    let expected = match unquoted(expected) {
-        Some(text) => Value::String(text.to_owned()),
-        // Error ignored: `None` makes the whole path invalid.
-        None => serde_json::from_str(expected).ok()?,
-    };
-    Some(JsonPathSegment::Filter(segments(text[..at].trim())?, Some((operator, expected))))
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn check(path: &str, expected: Value) {
-        let object = json!({"spec": {"a.b": 1, "list": [{"name": "x", "n": 1}, {"name": "y", "n": 2}]},
-            "metadata": {"annotations": {"example.com/a": "b"}},
-            "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-        let path = JsonPath::parse(path).expect("a path");
-        assert_eq!(path.first(&object).cloned().unwrap_or_default(), expected, "{path:?}");
-    }
-
-    #[test]
-    fn selects_values() {
-        check(".spec.list[1].name", json!("y"));
-        check(".spec.list[-1].n", json!(2));
-        check(".spec.list[*].n", json!(1));
-        check(".spec['a.b']", json!(1));
-        check(r".spec.a\.b", json!(1));
-        check(r".metadata.annotations.example\.com/a", json!("b"));
-        check(r#".status.conditions[?(@.type=="Ready")].status"#, json!("True"));
-        check(r#".status.conditions[?(@.type=='Done')].status"#, Value::Null);
-        check(".spec.list[?(@.n>=2)].name", json!("y"));
-        check(".spec.list[?(@.name)].n", json!(1));
-        check("{.spec.list[0].name}", json!("x"));
-        check(".spec.none.at.all", Value::Null);
-    }
-
-    #[test]
-    fn rejects_invalid_paths() {
-        for text in [".spec[", ".spec..x", ".spec[x]", ".spec[?(name)]"] {
-            assert_eq!(JsonPath::parse(text), None, "{text}");
-        }
-    }
-}
+mod tests;

@@ -53,6 +53,12 @@ pub fn message<T>(text: impl Into<String>) -> Result<T> {
 
 // === impl Error ===
 
+impl From<api::json_path::JsonPathError> for Error {
+    fn from(error: api::json_path::JsonPathError) -> Self {
+        Self::Message(error.to_string())
+    }
+}
+
 // Not `#[from]`: as a source, the error of kube would be printed with its debug dump.
 impl From<kube::Error> for Error {
     fn from(error: kube::Error) -> Self {

@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 
+use api::json_path::Template;
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
@@ -12,7 +13,6 @@ use serde_json::{Value, json};
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::discovery::ApiResource;
 use super::error::{Error, Result, message};
-use super::jsonpath::Template;
 use super::print_flags::PrintArgs;
 use super::printers::{OutputFormat, in_columns, list_of, without_managed_fields};
 use super::raw_request::query_suffix;

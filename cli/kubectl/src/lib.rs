@@ -44,7 +44,6 @@ mod generator_flags;
 mod get;
 mod go_template;
 pub mod help;
-mod jsonpath;
 pub mod kubeconfig_file;
 mod kustomize;
 mod label;

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use api::json_path::{self, Template};
 use serde::Serialize as _;
 use serde_json::ser::PrettyFormatter;
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use super::client_config::text_at;
 use super::discovery::qualified;
 use super::error::{Error, Result, message};
 use super::go_template::GoTemplate;
-use super::jsonpath::{self, Template};
 use super::{tabwriter, yaml};
 use crate::terminal_text::{StreamFilter, escape};
 
@@ -230,7 +230,7 @@ fn column_text(value: &Value) -> String {
                 map.iter().map(|(key, value)| format!("{key}:{}", column_text(value))).collect();
             format!("map[{}]", parts.join(" "))
         }
-        scalar => jsonpath::text_of(scalar),
+        scalar => json_path::text_of(scalar),
     }
 }
 

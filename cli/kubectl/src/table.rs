@@ -3,10 +3,10 @@
 use std::cmp::Ordering;
 
 use api::json::fields::text;
+use api::json_path::{self, Template};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::jsonpath::{self, Template};
 use super::tabwriter;
 use crate::error::Result;
 use crate::terminal_text::escape_cell;
@@ -141,7 +141,7 @@ pub fn sort(rows: &mut Vec<Row>, path: &Template) -> Result<()> {
         keys.push(path.find(&row.object)?.first().copied().cloned());
     }
     if !keys.is_empty() && keys.iter().all(Option::is_none) {
-        return Err(jsonpath::eval_error("couldn't find any field with that path"));
+        return Err(json_path::eval_error("couldn't find any field with that path").into());
     }
 
     let mut keyed: Vec<(Option<Value>, Row)> = keys.into_iter().zip(rows.drain(..)).collect();

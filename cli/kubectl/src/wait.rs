@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use api::flag_duration::parse_duration;
+use api::json_path::{Template, text_of};
 use clap::Args;
 use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
-use super::jsonpath::{Template, text_of};
 use super::print_flags::PrintArgs;
 use super::printers::print_line;
 use super::resource_builder::ResourceArgs;

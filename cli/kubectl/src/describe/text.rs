@@ -1,11 +1,11 @@
 //! Writes the lines of a description, and formats values that several descriptions have.
 
 use api::json::fields::items;
+pub use api::json_path::text_of as plain;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::client_config::text_at;
-pub use crate::jsonpath::text_of as plain;
 
 /// Annotations longer than this are written on separate lines.
 const ANNOTATION_WIDTH: usize = 140;

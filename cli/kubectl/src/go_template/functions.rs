@@ -145,7 +145,7 @@ fn equal(left: &Value, right: &Value) -> Result<bool, Error> {
 }
 
 fn compare(left: &Value, right: &Value) -> Result<Ordering, Error> {
-    let order = crate::jsonpath::compare(left, right).filter(|_| left.is_string() || left.is_number());
+    let order = api::json_path::compare(left, right).filter(|_| left.is_string() || left.is_number());
     order.map_or_else(|| eval_error("incompatible types for comparison"), Ok)
 }
 

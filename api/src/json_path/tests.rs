@@ -102,3 +102,36 @@ fn paths_without_braces_or_dot_are_accepted() {
     }
     Template::relaxed("").expect_err("nothing");
 }
+
+fn check_first(path: &str, expected: Value) {
+    let object = json!({"spec": {"a.b": 1, "list": [{"name": "x", "n": 1}, {"name": "y", "n": 2}]},
+        "metadata": {"annotations": {"example.com/a": "b"}},
+        "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    let path = JsonPath::parse(path).expect("a path");
+    assert_eq!(path.first(&object).cloned().unwrap_or_default(), expected, "{path:?}");
+}
+
+#[test]
+fn paths_of_crds_select_values() {
+    check_first(".spec.list[1].name", json!("y"));
+    check_first(".spec.list[-1].n", json!(2));
+    check_first(".spec.list[*].n", json!(1));
+    check_first(".spec['a.b']", json!(1));
+    check_first(r".spec.a\.b", json!(1));
+    check_first(r".metadata.annotations.example\.com/a", json!("b"));
+    check_first(r#".status.conditions[?(@.type=="Ready")].status"#, json!("True"));
+    check_first(r#".status.conditions[?(@.type=='Done')].status"#, Value::Null);
+    check_first(".spec.list[?(@.n>=2)].name", json!("y"));
+    check_first(".spec.list[?(@.name)].n", json!(1));
+    check_first("{.spec.list[0].name}", json!("x"));
+    check_first("spec.list[0].name", json!("x"));
+    check_first(".spec.list[2].name", Value::Null);
+    check_first(".spec.none.at.all", Value::Null);
+}
+
+#[test]
+fn invalid_paths_of_crds_are_rejected() {
+    for text in [".spec[", ".spec..x", ".spec[x]", ".spec[?(name)]", ".spec[0,0]", ".spec[?(@..x)]"] {
+        assert_eq!(JsonPath::parse(text), None, "{text}");
+    }
+}

@@ -4,15 +4,14 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-use super::{Comparison, Operand, PathSegment, TemplateNode, text_of};
-use crate::error::{Error, Result};
+use super::{JsonPathError, Operand, PathSegment, Result, TemplateNode, text_of};
 
 /// Maximum number of values that a path may find.
 const MAX_VALUES: usize = 1_000_000;
 
 /// Returns the error of a template that cannot be applied to a value.
-pub fn eval_error(reason: &str) -> Error {
-    Error::Message(format!("error executing jsonpath: {reason}"))
+pub fn eval_error(reason: &str) -> JsonPathError {
+    JsonPathError(format!("error executing jsonpath: {reason}"))
 }
 
 pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) -> Result<()> {
@@ -128,19 +127,16 @@ fn descend<'a>(value: &'a Value, next: &mut Vec<&'a Value>) {
     }
 }
 
-fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, item: &Value) -> Result<bool> {
+fn matches(left: &Operand, comparison: Option<&(&str, Operand)>, item: &Value) -> Result<bool> {
     let left = operand(left, item)?;
-    let Some((comparison, right)) = comparison else { return Ok(left.is_some()) };
+    let Some((operator, right)) = comparison else { return Ok(left.is_some()) };
     let right = operand(right, item)?;
     let (Some(left), Some(right)) = (left, right) else { return Ok(false) };
-    let order = compare(left, right);
-    Ok(match comparison {
-        Comparison::Equal => order == Some(Ordering::Equal),
-        Comparison::NotEqual => order != Some(Ordering::Equal),
-        Comparison::Less => order == Some(Ordering::Less),
-        Comparison::LessOrEqual => matches!(order, Some(Ordering::Less | Ordering::Equal)),
-        Comparison::Greater => order == Some(Ordering::Greater),
-        Comparison::GreaterOrEqual => matches!(order, Some(Ordering::Greater | Ordering::Equal)),
+    Ok(match compare(left, right) {
+        Some(Ordering::Less) => matches!(*operator, "<" | "<=" | "!="),
+        Some(Ordering::Equal) => matches!(*operator, "==" | "<=" | ">="),
+        Some(Ordering::Greater) => matches!(*operator, ">" | ">=" | "!="),
+        None => *operator == "!=",
     })
 }
 

@@ -2,10 +2,13 @@
 
 use serde_json::Value;
 
-use super::{Comparison, Operand, PathSegment, TemplateNode};
+use super::{Operand, PathSegment, TemplateNode};
 
 /// Maximum nesting of ranges and filters, because the parser is recursive.
 const MAX_DEPTH: usize = 32;
+
+/// Longer operators come first, because the first match counts.
+const OPERATORS: [&str; 6] = ["==", "!=", "<=", ">=", "<", ">"];
 
 pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, String> {
     // Ranges without `{end}` so far: their path, and the nodes before them.
@@ -34,15 +37,21 @@ pub(super) fn template(text: &str) -> Result<Vec<TemplateNode>, String> {
                 if open.len() >= MAX_DEPTH {
                     return Err("too many nested ranges".to_owned());
                 }
-                let mut cursor = Cursor::new(word.get(5..).unwrap_or_default(), 0);
-                let steps = cursor.path()?;
-                cursor.expect_end()?;
+                let steps = path(word.get(5..).unwrap_or_default())?;
                 open.push((steps, std::mem::take(&mut nodes)));
             }
             _ => nodes.append(&mut action_nodes(inside)?),
         }
     }
     if open.is_empty() { Ok(nodes) } else { Err("unclosed range: {end} is missing".to_owned()) }
+}
+
+/// Parses a text that is one path.
+pub(super) fn path(text: &str) -> Result<Vec<PathSegment>, String> {
+    let mut cursor = Cursor::new(text, 0);
+    let steps = cursor.path()?;
+    cursor.expect_end()?;
+    Ok(steps)
 }
 
 /// Returns the position of the brace that closes the action at the start of `text`. Ignores braces in quotes.
@@ -211,21 +220,13 @@ impl<'a> Cursor<'a> {
         let mut cursor = Cursor::new(inside, self.depth + 1);
         let left = cursor.operand()?;
         cursor.skip_blanks();
-        const OPERATORS: [(&str, Comparison); 6] = [
-            ("==", Comparison::Equal),
-            ("!=", Comparison::NotEqual),
-            ("<=", Comparison::LessOrEqual),
-            (">=", Comparison::GreaterOrEqual),
-            ("<", Comparison::Less),
-            (">", Comparison::Greater),
-        ];
-        let Some((_, comparison)) = OPERATORS.into_iter().find(|(text, _)| cursor.consume(text)) else {
+        let Some(operator) = OPERATORS.into_iter().find(|operator| cursor.consume(operator)) else {
             cursor.expect_end()?;
             return Ok(PathSegment::Filter(left, None));
         };
         let right = cursor.operand()?;
         cursor.expect_end()?;
-        Ok(PathSegment::Filter(left, Some((comparison, right))))
+        Ok(PathSegment::Filter(left, Some((operator, right))))
     }
 
     fn operand(&mut self) -> Result<Operand, String> {
@@ -269,17 +270,9 @@ fn bracket_end(text: &str) -> Option<usize> {
 fn split_commas(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut start = 0;
-    let mut quote = None;
-    for (at, c) in text.char_indices() {
-        match (quote, c) {
-            (Some(open), c) if c == open => quote = None,
-            (None, '"' | '\'') => quote = Some(c),
-            (None, ',') => {
-                parts.push(text.get(start..at).unwrap_or_default());
-                start = at + 1;
-            }
-            _ => {}
-        }
+    for (at, _) in unquoted(text).filter(|(_, c)| *c == ',') {
+        parts.push(text.get(start..at).unwrap_or_default());
+        start = at + 1;
     }
     parts.push(text.get(start..).unwrap_or_default());
     parts
