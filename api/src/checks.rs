@@ -27,8 +27,6 @@ mod volume_files;
 mod volume_mounts;
 pub(crate) mod volumes;
 
-use std::fmt;
-
 use serde_json::Value;
 
 use crate::field_error::FieldError;
@@ -41,12 +39,15 @@ pub(crate) const NOT_A_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/
 const NOT_A_PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
 /// Path of a field in an object. Formatted only for errors.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, derive_more::Display)]
 pub(crate) enum FieldPath<'a> {
     Root(&'a str),
+    #[display("{_0}.{_1}")]
     Field(&'a FieldPath<'a>, &'a str),
+    #[display("{_0}[{_1}]")]
     Index(&'a FieldPath<'a>, usize),
     /// Entry of a map, in brackets.
+    #[display("{_0}[{_1}]")]
     Entry(&'a FieldPath<'a>, &'a str),
 }
 
@@ -65,17 +66,6 @@ impl<'a> FieldPath<'a> {
 
     pub(crate) fn entry(&'a self, key: &'a str) -> FieldPath<'a> {
         FieldPath::Entry(self, key)
-    }
-}
-
-impl fmt::Display for FieldPath<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FieldPath::Root(name) => f.write_str(name),
-            FieldPath::Field(parent, name) => write!(f, "{parent}.{name}"),
-            FieldPath::Index(parent, index) => write!(f, "{parent}[{index}]"),
-            FieldPath::Entry(parent, key) => write!(f, "{parent}[{key}]"),
-        }
     }
 }
 

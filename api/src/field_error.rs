@@ -1,7 +1,5 @@
 //! Validation errors of fields, as in Kubernetes' package `field`.
 
-use std::fmt;
-
 use serde_json::Value;
 
 /// Type of a field error.
@@ -32,7 +30,8 @@ pub enum ErrorKind {
 }
 
 /// Validation error of one field.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, derive_more::Display)]
+#[display("{path}: {}", self.body())]
 pub struct FieldError {
     /// Field path, such as `spec.containers[0].name`.
     pub path: String,
@@ -152,12 +151,6 @@ impl FieldError {
             body.push_str(&self.detail);
         }
         body
-    }
-}
-
-impl fmt::Display for FieldError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path, self.body())
     }
 }
 

@@ -49,7 +49,8 @@ pub struct StatusCause {
 }
 
 /// Group and plural of a resource, for error messages.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, derive_more::Display)]
+#[display("{resource}{}{group}", if group.is_empty() { "" } else { "." })]
 pub struct GroupResource<'a> {
     /// API group.
     pub group: &'a str,
@@ -60,16 +61,6 @@ pub struct GroupResource<'a> {
 impl<'a> From<&'a Resource> for GroupResource<'a> {
     fn from(resource: &'a Resource) -> Self {
         Self { group: &resource.group, resource: &resource.plural }
-    }
-}
-
-impl fmt::Display for GroupResource<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.resource)?;
-        if !self.group.is_empty() {
-            write!(f, ".{}", self.group)?;
-        }
-        Ok(())
     }
 }
 

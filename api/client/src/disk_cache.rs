@@ -21,7 +21,8 @@ use self::files::{CacheFiles, CacheWriter};
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// Named entries in a directory. Clones share them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("DiskCache")]
 pub struct DiskCache {
     shared: Arc<Shared>,
 }
@@ -148,12 +149,6 @@ impl DiskCache {
         let mut writer = self.shared.writer.clone().lock_owned().await;
         // This fails only if the runtime is shutting down.
         tokio::task::spawn_blocking(move || shared.write_pending(&mut writer)).await.unwrap_or_default()
-    }
-}
-
-impl std::fmt::Debug for DiskCache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DiskCache").finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,5 @@
 //! Writes events in the background, so that callers never wait.
 
-use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -31,7 +30,8 @@ const QUEUE_LIMIT: usize = 2048;
 const MAX_ATTEMPTS: u32 = 4;
 
 /// Writes events in the background. Clones share the writers, which stop after the last clone is dropped.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("EventRecorder ({} dropped)", self.dropped())]
 pub struct EventRecorder {
     /// `None` if events are not written.
     shared: Option<Arc<RecorderInner>>,
@@ -117,12 +117,6 @@ impl EventRecorder {
                 let _ = receiver.await;
             }
         }
-    }
-}
-
-impl fmt::Debug for EventRecorder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Recorder").field("dropped", &self.dropped()).finish_non_exhaustive()
     }
 }
 

@@ -10,7 +10,6 @@ mod typed;
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +53,8 @@ pub struct ListScope {
 }
 
 /// Creates and shares the informers of a process. They stop after the last clone is dropped.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("InformerFactory({client:?})")]
 pub struct InformerFactory {
     client: Client,
     /// Time without a line after which a watch is reopened; `None` for no limit.
@@ -234,12 +234,6 @@ impl InformerFactory {
         };
         list_watcher.spawn(stop);
         informer
-    }
-}
-
-impl fmt::Debug for InformerFactory {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Informers").field("client", &self.client).finish_non_exhaustive()
     }
 }
 

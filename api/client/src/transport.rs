@@ -2,7 +2,6 @@
 //!
 //! The futures are boxed. Otherwise each crate that awaits one would compile the whole transport again.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,7 +41,8 @@ type InProcessCall =
 type ResponseObserver = fn(&Method, &Uri, Option<&Response<ResponseBody>>, Duration);
 
 /// Client for the API of one cluster, with one identity. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Client({:?})", self.server_url())]
 pub struct Client {
     inner: Arc<ClientInner>,
 }
@@ -422,12 +422,6 @@ impl Client {
     ) -> Result<T, ClientError> {
         let bytes = self.request_bytes(request).await?;
         serde_json::from_slice(&bytes).map_err(ClientError::Decode)
-    }
-}
-
-impl fmt::Debug for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("server", &self.server_url()).finish_non_exhaustive()
     }
 }
 

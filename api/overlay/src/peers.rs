@@ -1,7 +1,6 @@
 //! The peer list: keys, addresses and endpoints of all hosts, which the servers send to each of them.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use base64::Engine as _;
@@ -18,8 +17,9 @@ pub const MAX_ENDPOINTS: usize = 12;
 pub type HostId = u32;
 
 /// Public key of WireGuard. Its text is base64, as for `wg`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Debug)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{}", String::from(*self))]
 pub struct PublicKey(pub [u8; 32]);
 
 /// What a host says about itself. The servers assign everything else.
@@ -108,12 +108,6 @@ impl TryFrom<String> for PublicKey {
 impl From<PublicKey> for String {
     fn from(key: PublicKey) -> String {
         STANDARD.encode(key.0)
-    }
-}
-
-impl fmt::Debug for PublicKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&String::from(*self))
     }
 }
 

@@ -1,7 +1,7 @@
 //! A value together with its path, for checks of deeply nested objects.
 
 use std::collections::BTreeSet;
-use std::ops::{Deref, RangeInclusive};
+use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
@@ -14,21 +14,14 @@ use crate::quantity::Quantity;
 pub(crate) const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Value in an object, and its path. The value of a missing field is null.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, derive_more::Deref)]
 pub(crate) struct Field<'v, 'p> {
     pub value: &'v Value,
+    #[deref]
     path: FieldPath<'p>,
 }
 
 // === impl Field ===
-
-impl<'p> Deref for Field<'_, 'p> {
-    type Target = FieldPath<'p>;
-
-    fn deref(&self) -> &FieldPath<'p> {
-        &self.path
-    }
-}
 
 impl<'v, 'p> Field<'v, 'p> {
     pub fn new(value: &'v Value, path: &FieldPath<'p>) -> Self {

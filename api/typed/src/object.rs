@@ -1,6 +1,5 @@
 //! Keys, metadata and owners of objects.
 
-use std::fmt;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -11,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::json::{FromJson, ToJson};
 
 /// Namespace and name, which identify an object within its resource. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug, derive_more::Display)]
+#[debug("{self}")]
+#[display("{namespace}{}{name}", if namespace.is_empty() { "" } else { "/" })]
 pub struct ObjectKey {
     /// Empty for cluster-scoped objects.
     pub namespace: Arc<str>,
@@ -142,21 +143,6 @@ impl ObjectKey {
     /// Returns the namespace; `None` for cluster-scoped objects.
     pub fn namespace_opt(&self) -> Option<&str> {
         (!self.namespace.is_empty()).then_some(&*self.namespace)
-    }
-}
-
-impl fmt::Display for ObjectKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.namespace_opt() {
-            Some(namespace) => write!(f, "{namespace}/{}", self.name),
-            None => f.write_str(&self.name),
-        }
-    }
-}
-
-impl fmt::Debug for ObjectKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

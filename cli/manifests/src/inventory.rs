@@ -6,7 +6,8 @@ use std::fmt;
 use client::core::object::{ObjectRef, RestMapping};
 
 /// Object of a manifest. Does not contain the API version: an object has the same identity in all versions.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{kind} {namespace}{}{name}", if namespace.is_empty() { "" } else { "/" })]
 pub struct ObjectId {
     /// Kind with its group, such as `Deployment.apps`.
     pub kind: String,
@@ -47,15 +48,6 @@ impl ObjectId {
         let (kind, key) = text.split_once(' ')?;
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
         Some(ObjectId { kind: kind.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() })
-    }
-}
-
-impl fmt::Display for ObjectId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.namespace.as_str() {
-            "" => write!(f, "{} {}", self.kind, self.name),
-            namespace => write!(f, "{} {namespace}/{}", self.kind, self.name),
-        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! IP families, and functions for networks that [`IpNet`] lacks.
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub use ipnet::IpNet;
@@ -12,7 +11,8 @@ pub const DNS_LISTEN_PORT: u16 = 10253;
 pub const REPLICATION_PORT: u16 = 10251;
 
 /// Version of the Internet Protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
+#[display("{}", self.name())]
 pub enum IpFamily {
     /// IPv4.
     V4,
@@ -69,12 +69,6 @@ impl IpFamily {
     /// Returns the first address or network of this family.
     pub fn first<T: Into<IpNet> + Copy>(self, list: &[T]) -> Option<T> {
         list.iter().copied().find(|item| self.has(*item))
-    }
-}
-
-impl fmt::Display for IpFamily {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.name())
     }
 }
 

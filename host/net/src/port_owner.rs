@@ -1,6 +1,5 @@
 //! Finds the program that has bound a port, to explain "address already in use".
 
-use std::fmt;
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -12,18 +11,13 @@ use crate::netns;
 const LISTEN: &str = "0A";
 
 /// Process that has bound a port. It is displayed as `nginx (PID 812)`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{program} (PID {pid})")]
 pub struct PortOwner {
     /// Process ID.
     pub pid: u32,
     /// Name of the program, at most 15 bytes.
     pub program: String,
-}
-
-impl fmt::Display for PortOwner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (PID {})", self.program, self.pid)
-    }
 }
 
 /// Returns the process whose socket prevents binding `address` in the network namespace at `netns` (`None`: the current

@@ -3,7 +3,6 @@
 //! A token contains a hash of the cluster's CA certificate, which prevents man-in-the-middle attacks: its secret is
 //! sent only to a server whose certificate was signed by that CA.
 
-use std::fmt;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
@@ -26,7 +25,9 @@ use sha2::{Digest, Sha256};
 const MAX_CLOCK_SKEW_SECONDS: i64 = 240;
 
 /// Join token: `ID.SECRET.HASH`. The hash is the SHA-256 of the CA certificate (DER), in hexadecimal.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Display, derive_more::Debug)]
+#[display("{bearer}.{hash}")]
+#[debug("JoinToken(…)")]
 pub struct JoinToken {
     /// Bootstrap token: `ID.SECRET`.
     bearer: String,
@@ -88,18 +89,6 @@ impl FromStr for JoinToken {
         } else {
             Err(InvalidToken)
         }
-    }
-}
-
-impl fmt::Display for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.bearer, self.hash)
-    }
-}
-
-impl fmt::Debug for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JoinToken(…)")
     }
 }
 

@@ -1,13 +1,14 @@
 //! References to resources and objects, and their URL paths.
 
 use std::borrow::Cow;
-use std::fmt;
 
 use api::url_encoding::encode_segment;
 use api_typed::object::{ObjectKey, Resource, TypedObject};
 
 /// Resource with its kind, as in the URLs of the API.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug, derive_more::Display)]
+#[debug("{self}")]
+#[display("{plural}{}{group}", if group.is_empty() { "" } else { "." })]
 pub struct RestMapping {
     /// API group; empty for the core group.
     pub group: Cow<'static, str>,
@@ -99,19 +100,6 @@ impl RestMapping {
             path.push_str(subresource);
         }
         path
-    }
-}
-
-impl fmt::Display for RestMapping {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.plural)?;
-        if self.group.is_empty() { Ok(()) } else { write!(f, ".{}", self.group) }
-    }
-}
-
-impl fmt::Debug for RestMapping {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

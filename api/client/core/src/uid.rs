@@ -1,17 +1,17 @@
 //! Compact UIDs. Caches store one for each object, and nearly all of them are 128-bit numbers.
 
-use std::fmt;
-
 use uuid::Uuid;
 
 /// UID of an object.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug, derive_more::Display)]
+#[debug("{self}")]
 pub struct Uid(UidRepr);
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 enum UidRepr {
     /// UUID in the lower-case format of [RFC 9562](https://www.rfc-editor.org/rfc/rfc9562). Stored as bytes, which
     /// need no alignment.
+    #[display("{}", Uuid::from_bytes(*_0).hyphenated())]
     Number([u8; 16]),
     /// Any other string.
     Text(Box<str>),
@@ -30,21 +30,6 @@ impl From<&str> for Uid {
             Some(number) => UidRepr::Number(number.into_bytes()),
             None => UidRepr::Text(text.into()),
         })
-    }
-}
-
-impl fmt::Display for Uid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            UidRepr::Number(bytes) => fmt::Display::fmt(&Uuid::from_bytes(*bytes).hyphenated(), f),
-            UidRepr::Text(text) => f.write_str(text),
-        }
-    }
-}
-
-impl fmt::Debug for Uid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

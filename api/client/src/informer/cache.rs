@@ -1,6 +1,5 @@
 //! Cache of an informer, for objects of any type: decodes responses, and passes the changes to subscribers.
 
-use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -21,7 +20,8 @@ use tokio::sync::{mpsc, watch};
 use super::saved::Saver;
 
 /// [`SharedInformer`](super::SharedInformer) for objects of any one type.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("AnyInformer")]
 pub struct AnyInformer {
     pub(super) shared: Arc<InformerInner>,
 }
@@ -54,12 +54,6 @@ pub(super) enum NextStep {
 }
 
 // === impl AnyInformer ===
-
-impl fmt::Debug for AnyInformer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Informer").finish_non_exhaustive()
-    }
-}
 
 impl AnyInformer {
     pub(super) fn new(

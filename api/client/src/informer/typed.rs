@@ -1,6 +1,5 @@
 //! Informers and their changes, with the type of the objects.
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,6 +13,8 @@ use client_core::reflector::{
 use super::cache::{AnyChangeStream, AnyInformer};
 
 /// Cache of objects that a list-watch updates. Clones share the cache.
+#[derive(derive_more::Debug)]
+#[debug("SharedInformer")]
 pub struct SharedInformer<T> {
     pub(super) informer: AnyInformer,
     object_type: PhantomData<fn() -> T>,
@@ -32,12 +33,6 @@ pub struct ChangeStream<T> {
 impl<T> Clone for SharedInformer<T> {
     fn clone(&self) -> Self {
         Self { informer: self.informer.clone(), object_type: PhantomData }
-    }
-}
-
-impl<T> fmt::Debug for SharedInformer<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.informer.fmt(f)
     }
 }
 

@@ -1,7 +1,6 @@
 //! The files that a workload writes, and that outlive its pods.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::path::Path;
 
 use api::component::shared_claims::writable_mounts;
@@ -15,13 +14,16 @@ const SYSTEM_PATHS: [&str; 8] =
     ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/usr/share/zoneinfo", "/var/run"];
 
 /// Place of files that outlive a pod.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, derive_more::Display)]
 pub enum Location {
     /// Claim with this name.
+    #[display("the volume {_0}")]
     Claim(String),
     /// Path of a node.
+    #[display("the path {_0} of its node")]
     Host(String),
     /// `SERVER:PATH` of an NFS export.
+    #[display("the NFS export {_0}")]
     Nfs(String),
 }
 
@@ -60,16 +62,6 @@ impl Location {
     /// Returns whether it has files in common with one of these.
     pub fn is_among(&self, others: &BTreeSet<Self>) -> bool {
         others.iter().any(|other| self.overlaps(other))
-    }
-}
-
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Claim(name) => write!(f, "the volume {name}"),
-            Self::Host(path) => write!(f, "the path {path} of its node"),
-            Self::Nfs(export) => write!(f, "the NFS export {export}"),
-        }
     }
 }
 

@@ -1,10 +1,9 @@
 //! Entries of `spec.objects`: their identity, their digest, and the object that the controller writes for each.
 
-use std::fmt;
-
 use api::component::json::controller_of;
 use api::json::fields::{items, text};
 use api::quantity::Quantity;
+use derive_more::Display;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -20,8 +19,9 @@ use crate::replication::{FAILOVER, REPLICATE, Replicate};
 const REQUESTED_STORAGE: &str = "/spec/resources/requests/storage";
 
 /// Identity of an object in the namespace of its App. The version of its API is no part of it.
-#[derive(Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, Display)]
 #[serde(default)]
+#[display("{kind}/{name}")]
 pub struct ObjectId {
     /// API group; empty for the core group.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -98,12 +98,6 @@ impl ObjectId {
             (Job::GROUP, Job::KIND) => Some(WorkloadKind::Job),
             _ => None,
         }
-    }
-}
-
-impl fmt::Display for ObjectId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind, self.name)
     }
 }
 

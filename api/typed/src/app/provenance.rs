@@ -1,7 +1,5 @@
 //! Who has made a revision, and from what. It is no part of the `spec`, so another commit alone is no revision.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::App;
@@ -28,8 +26,9 @@ pub struct Provenance {
 }
 
 /// Git commit.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, derive_more::Display)]
 #[serde(default, rename_all = "camelCase")]
+#[display("{id:.7}{}", if *is_dirty { "-dirty" } else { "" })]
 pub struct Commit {
     /// Full object name.
     pub id: String,
@@ -45,12 +44,6 @@ impl Provenance {
         let text = app.annotation(PROVENANCE).filter(|text| text.len() <= MAX_BYTES)?;
         // Error ignored: an invalid description must not stop a rollout.
         serde_json::from_str::<Self>(text).ok().filter(|it| it.digest == digest)
-    }
-}
-
-impl fmt::Display for Commit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.7}{}", self.id, if self.is_dirty { "-dirty" } else { "" })
     }
 }
 

@@ -1,7 +1,6 @@
 //! Validation of the objects of an App, and the order in which its workloads start.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use api::json::fields::{items, text};
 use k8s_openapi::Resource as _;
@@ -18,7 +17,8 @@ use super::{
 const MAX_JOB_NAME: usize = 56;
 
 /// Condition that a dependency must meet before a workload starts.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum StartCondition {
     /// One of its updated pods runs.
     Started,
@@ -92,18 +92,6 @@ pub enum SpecError {
     /// Names of a cycle, the first one twice.
     #[error("the dependencies form a cycle: {}", .0.join(" -> "))]
     Cycle(Vec<String>),
-}
-
-// === impl StartCondition ===
-
-impl fmt::Display for StartCondition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Started => "started",
-            Self::Healthy => "healthy",
-            Self::Completed => "completed",
-        })
-    }
 }
 
 // === impl Workload ===

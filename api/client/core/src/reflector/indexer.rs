@@ -1,6 +1,5 @@
 //! Objects of a cache: an ordered map with cheap snapshots and secondary indexes.
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -13,13 +12,16 @@ use super::{AnyObject, CacheObject};
 pub type IndexFn<T> = fn(&T) -> Vec<Arc<str>>;
 
 /// Objects of type `T` by key. A clone is a snapshot. It is cheap because it shares all data.
+#[derive(derive_more::Debug)]
+#[debug("{objects:?}")]
 pub struct Indexer<T> {
     objects: AnyIndexer,
     object_type: PhantomData<fn() -> T>,
 }
 
 /// [`Indexer`] for objects of any one type.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("{} objects at version {resource_version:?}", objects.len())]
 pub struct AnyIndexer {
     objects: OrdMap<ObjectKey, AnyObject>,
     indexes: Vec<(Index, IndexEntries)>,
@@ -52,12 +54,6 @@ impl<T> Default for Indexer<T> {
 impl<T> Clone for Indexer<T> {
     fn clone(&self) -> Self {
         self.objects.clone().into_typed()
-    }
-}
-
-impl<T> fmt::Debug for Indexer<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.objects.fmt(f)
     }
 }
 
@@ -161,15 +157,6 @@ impl Index {
 }
 
 // === impl AnyIndexer ===
-
-impl fmt::Debug for AnyIndexer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store")
-            .field("len", &self.objects.len())
-            .field("resource_version", &self.resource_version)
-            .finish_non_exhaustive()
-    }
-}
 
 impl AnyIndexer {
     /// Returns the typed form of a cache whose objects are known to be of type `T`. Otherwise its reads panic.
