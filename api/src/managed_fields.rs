@@ -47,7 +47,7 @@ pub struct ManagerInfo<'a> {
 }
 
 /// Operation of a `managedFields` entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum ManagerOperation {
     /// Server-side apply.
     Apply,
@@ -65,10 +65,7 @@ const MAX_MANAGER_NAME_BYTES: usize = 128;
 impl ManagerOperation {
     /// Returns the value of the entry's field `operation`.
     pub fn as_str(self) -> &'static str {
-        match self {
-            ManagerOperation::Apply => "Apply",
-            ManagerOperation::Update => "Update",
-        }
+        self.into()
     }
 }
 

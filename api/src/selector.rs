@@ -45,7 +45,7 @@ impl<L: LabelSource + ?Sized> LabelSource for &L {
 }
 
 /// Operator of a label requirement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
 pub enum SelectorOperator {
     /// The label has one of the values.
     In,
@@ -56,8 +56,10 @@ pub enum SelectorOperator {
     /// The label does not exist.
     DoesNotExist,
     /// The label is an integer greater than the value.
+    #[strum(serialize = "Gt")]
     GreaterThan,
     /// The label is an integer less than the value.
+    #[strum(serialize = "Lt")]
     LessThan,
 }
 
@@ -106,15 +108,7 @@ pub struct SelectorError(String);
 impl SelectorOperator {
     /// Parses the name of an operator in the API. Label selectors have only the first four.
     pub fn from_name(name: &str) -> Option<Self> {
-        match name {
-            "In" => Some(Self::In),
-            "NotIn" => Some(Self::NotIn),
-            "Exists" => Some(Self::Exists),
-            "DoesNotExist" => Some(Self::DoesNotExist),
-            "Gt" => Some(Self::GreaterThan),
-            "Lt" => Some(Self::LessThan),
-            _ => None,
-        }
+        name.parse().ok()
     }
 }
 

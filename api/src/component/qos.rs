@@ -4,7 +4,7 @@
 use crate::quantity::Quantity;
 
 /// Quality of service class of a pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 pub enum QosClass {
     /// Limits equal requests in every container.
     Guaranteed,
@@ -64,11 +64,7 @@ fn common_class(classes: impl Iterator<Item = QosClass>) -> QosClass {
 impl QosClass {
     /// Returns the name, as in `status.qosClass`.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Guaranteed => "Guaranteed",
-            Self::Burstable => "Burstable",
-            Self::BestEffort => "BestEffort",
-        }
+        self.into()
     }
 
     /// Parses the name.

@@ -10,7 +10,8 @@ use crate::quantity::Quantity;
 pub type ResourceList<'a> = BTreeMap<&'a str, Quantity>;
 
 /// One of the two lists of a container's or pod's resources.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum ResourceKind {
     /// `resources.requests`
     Requests,
@@ -53,10 +54,7 @@ pub struct PodResources<'a> {
 impl ResourceKind {
     /// Returns the name of the list.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Requests => "requests",
-            Self::Limits => "limits",
-        }
+        self.into()
     }
 }
 

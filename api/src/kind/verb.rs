@@ -1,7 +1,8 @@
 //! API verbs that a resource can support.
 
-/// API verb of a resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// API verb of a resource. The variants are in the order of discovery documents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "lowercase")]
 pub enum ResourceVerb {
     /// POST of a new object.
     Create,
@@ -22,31 +23,13 @@ pub enum ResourceVerb {
 }
 
 /// All verbs of a regular stored resource, in the order of discovery documents.
-pub const ALL_VERBS: &[ResourceVerb] = &[
-    ResourceVerb::Create,
-    ResourceVerb::Delete,
-    ResourceVerb::DeleteCollection,
-    ResourceVerb::Get,
-    ResourceVerb::List,
-    ResourceVerb::Patch,
-    ResourceVerb::Update,
-    ResourceVerb::Watch,
-];
+pub const ALL_VERBS: &[ResourceVerb] = <ResourceVerb as strum::VariantArray>::VARIANTS;
 
 // === impl ResourceVerb ===
 
 impl ResourceVerb {
     /// Returns the name of the verb in discovery and RBAC.
     pub fn as_str(self) -> &'static str {
-        match self {
-            ResourceVerb::Create => "create",
-            ResourceVerb::Delete => "delete",
-            ResourceVerb::DeleteCollection => "deletecollection",
-            ResourceVerb::Get => "get",
-            ResourceVerb::List => "list",
-            ResourceVerb::Patch => "patch",
-            ResourceVerb::Update => "update",
-            ResourceVerb::Watch => "watch",
-        }
+        self.into()
     }
 }

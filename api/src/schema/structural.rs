@@ -24,7 +24,8 @@ pub(crate) use validate::{NO_FIELD, SchemaPath};
 pub(crate) use validation_rule::ValidationRule;
 
 /// JSON type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(crate) enum JsonType {
     Array,
     Boolean,
@@ -129,27 +130,8 @@ const MAX_REGEX_BYTES: usize = 1 << 20;
 // === impl JsonType ===
 
 impl JsonType {
-    fn parse(keyword: &str) -> Option<JsonType> {
-        Some(match keyword {
-            "array" => JsonType::Array,
-            "boolean" => JsonType::Boolean,
-            "integer" => JsonType::Integer,
-            "number" => JsonType::Number,
-            "object" => JsonType::Object,
-            "string" => JsonType::String,
-            _ => return None,
-        })
-    }
-
     pub fn as_str(self) -> &'static str {
-        match self {
-            JsonType::Array => "array",
-            JsonType::Boolean => "boolean",
-            JsonType::Integer => "integer",
-            JsonType::Number => "number",
-            JsonType::Object => "object",
-            JsonType::String => "string",
-        }
+        self.into()
     }
 }
 
@@ -232,7 +214,7 @@ impl StructuralSchema {
             .filter_map(ValidationRule::read)
             .collect();
         let mut node = StructuralSchema {
-            kind: JsonType::parse(text("type")).filter(|_| !int_or_string),
+            kind: text("type").parse::<JsonType>().ok().filter(|_| !int_or_string),
             nullable: is("nullable"),
             preserve_unknown_fields: is("x-kubernetes-preserve-unknown-fields"),
             embedded_resource: is("x-kubernetes-embedded-resource"),

@@ -24,7 +24,7 @@ const BURST: f64 = 25.0;
 const REFILL: Duration = Duration::from_secs(300);
 
 /// Type of an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 pub enum EventType {
     /// Information.
     Normal,
@@ -119,10 +119,7 @@ struct LruMap<V> {
 impl EventType {
     /// Returns the value in Event objects.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Normal => "Normal",
-            Self::Warning => "Warning",
-        }
+        self.into()
     }
 }
 

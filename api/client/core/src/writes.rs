@@ -90,7 +90,7 @@ pub enum PatchType {
 }
 
 /// Deletion of the dependents of an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum Propagation {
     /// Keep the dependents, without the owner reference.
     Orphan,
@@ -204,11 +204,7 @@ impl PatchType {
 impl Propagation {
     /// Returns the value in `DeleteOptions`.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Orphan => "Orphan",
-            Self::Background => "Background",
-            Self::Foreground => "Foreground",
-        }
+        self.into()
     }
 }
 
