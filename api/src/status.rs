@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use crate::{field_error::FieldError, registry::Resource};
@@ -21,7 +22,9 @@ pub struct Status {
 }
 
 /// Details of a [`Status`].
-#[derive(Clone, Debug, Default, PartialEq)]
+#[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct StatusDetails {
     /// Name of the affected object.
     pub name: String,
@@ -32,13 +35,16 @@ pub struct StatusDetails {
     /// UID of the object.
     pub uid: String,
     /// Causes, such as the errors of single fields.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<StatusCause>,
     /// Seconds after which the client can retry. 0 if unset.
+    #[serde(skip_serializing_if = "is_zero")]
     pub retry_after_seconds: u32,
 }
 
 /// Cause of a failure.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[serde_with::apply(String => #[serde(skip_serializing_if = "String::is_empty")])]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct StatusCause {
     /// Machine-readable reason.
     pub reason: String,
@@ -303,7 +309,7 @@ impl Status {
             insert_text(map, "message", &self.message);
             insert_text(map, "reason", self.reason);
             if let Some(details) = &self.details {
-                map.insert("details".to_owned(), details.to_json());
+                map.insert("details".to_owned(), json!(details));
             }
             if !self.is_success() {
                 map.insert("code".to_owned(), self.code.into());
@@ -313,28 +319,8 @@ impl Status {
     }
 }
 
-impl StatusDetails {
-    fn to_json(&self) -> Value {
-        let mut map = Map::new();
-        insert_text(&mut map, "name", &self.name);
-        insert_text(&mut map, "group", &self.group);
-        insert_text(&mut map, "kind", &self.kind);
-        insert_text(&mut map, "uid", &self.uid);
-        if !self.causes.is_empty() {
-            let causes = self.causes.iter().map(|cause| {
-                let mut map = Map::new();
-                insert_text(&mut map, "reason", &cause.reason);
-                insert_text(&mut map, "message", &cause.message);
-                insert_text(&mut map, "field", &cause.field);
-                Value::Object(map)
-            });
-            map.insert("causes".to_owned(), causes.collect());
-        }
-        if self.retry_after_seconds > 0 {
-            map.insert("retryAfterSeconds".to_owned(), self.retry_after_seconds.into());
-        }
-        Value::Object(map)
-    }
+fn is_zero(seconds: &u32) -> bool {
+    *seconds == 0
 }
 
 fn insert_text(map: &mut Map<String, Value>, key: &str, text: &str) {

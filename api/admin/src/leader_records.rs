@@ -29,6 +29,7 @@ pub const SCHEDULER_LEASE: &str = "kube-scheduler";
 pub const CONTROLLER_LEASE: &str = "kube-controller-manager";
 
 /// State of the scheduled backups.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupRecord {
@@ -45,16 +46,12 @@ pub struct BackupRecord {
     /// Time since which the schedule applies.
     pub since: Timestamp,
     /// Start of the backup that is in progress.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running_since: Option<Timestamp>,
     /// End of the last successful backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_success: Option<Timestamp>,
     /// Error of the last backup, if it has failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Warnings of the last scheduled backup, if it has succeeded with any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     /// Results of reading backups back. Earlier releases have none.
     #[serde(default)]

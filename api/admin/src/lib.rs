@@ -116,6 +116,7 @@ pub struct BackupMetadata {
 }
 
 /// A server of the cluster.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberInfo {
@@ -130,9 +131,7 @@ pub struct MemberInfo {
     /// Whether this member is the Raft leader.
     pub leader: bool,
     /// Log index that the member has applied. `None` if it did not answer the responding member during this request.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_index: Option<u64>,
     /// Available space on the disk of the member's store, in bytes. `None` if it did not answer or does not report it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub available_bytes: Option<u64>,
 }

@@ -48,12 +48,12 @@ const RTMAX: i32 = 64;
 pub struct PodOptions(pub BTreeMap<String, ContainerOptions>);
 
 /// Options of one container. The default changes nothing.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct ContainerOptions {
     /// `USER` or `USER:GROUP`, each a name in the image or a number, with Docker's rules: with a group, the user gets no
     /// further groups from `/etc/group`. Excludes `runAsUser`, and with a group also `runAsGroup`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// Supplementary groups, each a name in the image or a number. Excludes `supplementalGroupsPolicy: Strict`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -62,7 +62,6 @@ pub struct ContainerOptions {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, Ulimit>,
     /// Signal that stops the container, instead of the image's `STOPSIGNAL`; see [`signal_number`].
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
     /// Whether the program runs as the child of an init process, which forwards signals and reaps orphans.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -72,10 +71,8 @@ pub struct ContainerOptions {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub foreground: bool,
     /// Maximum number of processes and threads, at least 1. The node's limit for the pod applies as well.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub pids_limit: Option<i64>,
     /// `oom_score_adj`, -1000 to 1000. The node raises it to that of the pod's QoS class, with an event.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub oom_score_adj: Option<i32>,
     /// Volume mounts, by `mountPath`, that the node fills if they are empty. Their volumes are `emptyDir` on disk,
     /// `ephemeral`, or a `persistentVolumeClaim` without `readOnly`. The mounts themselves can be read-only.
@@ -107,14 +104,13 @@ pub struct Ulimit {
 }
 
 /// Files with which a volume is filled.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Seed {
     /// Name of an `image` volume of the pod, which no container needs to mount. `None`: the container's image.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
     /// Directory in that image. `None`: the `mountPath` in the container's image, or the root of an image volume.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }
 

@@ -183,6 +183,7 @@ pub struct AppStatus {
 }
 
 /// Record of a revision.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Revision {
@@ -195,37 +196,27 @@ pub struct Revision {
     /// How far the rollout has come.
     pub phase: Phase,
     /// Why it has failed: `JobFailed`, `Crashed`, `NotReady`, `GatewayErrors` or `ApplyFailed`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Details of the failure, or a warning about a successful revision.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// Workload that has failed, as `KIND/NAME`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub workload: Option<String>,
     /// Pod by which it has failed. After errors at the gateway, one that the revision has changed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<FailedPod>,
     /// Value of the App's annotation `kubernetes.io/change-cause`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub change_cause: Option<String>,
     /// Authenticated user who has made it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub author: Option<String>,
     /// Commit that was deployed. A rollback has that of the revision that it copies.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub commit: Option<Commit>,
     /// Names of the Builds that have run for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub builds: Vec<String>,
     /// When the rollout began.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
     /// When all workloads were ready, and the observation began.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_at: Option<Time>,
     /// When it failed, and the rollback began.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_at: Option<Time>,
     /// Services that have started with their volumes in this revision, unless it has succeeded. They may have converted
     /// their files, so an automatic rollback does not return them to an earlier one.
@@ -254,6 +245,7 @@ pub enum Phase {
 }
 
 /// Progress of one workload.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct WorkloadStatus {
@@ -268,26 +260,22 @@ pub struct WorkloadStatus {
     /// Details for people, such as `1 of 2 updated pods are ready`.
     pub message: String,
     /// When the rollout reached the workload. Its progress deadline counts from here.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
     /// If the revision does not change the workload: the restarts of its containers when the rollout began.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub earlier_restarts: Option<i64>,
     /// Whether the revision does not change the workload, and it was unhealthy before. It cannot fail the revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub was_unhealthy: bool,
     /// Since when the workloads that it uses are ready. Until then, its exits are no crashes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dependencies_ready_at: Option<Time>,
     /// Seconds that its pods usually take from their start until they are ready, if it has a route.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub start_seconds: Option<u32>,
     /// While the target revision is not applied to it: the [`entry_digest`] that it has instead; empty if it does not exist.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_digest: Option<String>,
 }
 
 /// Runs of one Job of `spec.objects`.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct JobRuns {
@@ -300,10 +288,8 @@ pub struct JobRuns {
     /// State of the latest run.
     pub state: RunState,
     /// [`entry_digest`] of the last run that has completed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub completed_digest: Option<String>,
     /// What the latest run has worked on.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub inputs: Option<JobInputs>,
     /// Whether a run has ever completed. So it is no server, also if revisions do not wait for its end.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -37,6 +37,7 @@ impl<K: TypedObject + HasStatus<Status = Value>> GatewayKind for K {
 impl_custom_resources!(BackendTlsPolicy, Gateway, GatewayClass, ListenerSet, ReferenceGrant);
 
 /// Reference to an object, or to a part of it. Has the fields of all reference types of Gateway API.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Reference {
@@ -45,15 +46,12 @@ pub struct Reference {
     /// Kind.
     pub kind: String,
     /// Namespace. `None`: that of the object with the reference.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// Name.
     pub name: String,
     /// Name of a listener, or of a Service's port.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
     /// Port of a listener or a Service.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<i32>,
 }
 

@@ -91,15 +91,14 @@ pub struct SnapshotRequest {
 }
 
 /// Result of a request. The node repeats a failed request until the controller changes or removes it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
     /// Request that the node has executed.
     pub request: Request,
     /// Why it failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Time at which a snapshot was taken.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<Timestamp>,
 }
 

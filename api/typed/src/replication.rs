@@ -85,6 +85,7 @@ pub enum InvalidSetting {
 }
 
 /// Roles of the nodes of a replicated volume. Only the controller writes it.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Record {
@@ -93,7 +94,6 @@ pub struct Record {
     /// Node of the PersistentVolume.
     pub primary: String,
     /// Node of the replica.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub replica: Option<String>,
     /// Nodes that had a role, and have not yet reported that they have cleaned up.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -105,16 +105,12 @@ pub struct Record {
     /// Whether the primary has promised to fence itself in this epoch, so that the replica may be promoted.
     pub is_standby: bool,
     /// How the primary gets the volume. `None` once it has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub takeover: Option<Takeover>,
     /// Why there is no replica, or why the pods could not follow a failover.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Obstacle>,
     /// Claim without a replica on the primary that a pod of the volume also needs, so that a failover would not help.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub unreplicated_claim: Option<String>,
     /// Last takeover that may have lost writes.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<Failover>,
 }
 
@@ -186,6 +182,7 @@ pub struct Assignment {
 }
 
 /// State of a volume on a node. The node writes it only when it changes.
+#[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {
@@ -198,10 +195,8 @@ pub struct Report {
     /// Promise of the primary.
     pub fence: Fence,
     /// Why the node cannot do its part.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
     /// Time of the last cut of the replica that the node has promoted in this epoch, by its own clock.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub promoted_cut: Option<Timestamp>,
 }
 
