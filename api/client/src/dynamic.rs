@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use client_core::object::{ObjectRef, RestMapping};
-use client_core::writes::{ApiWrite, delete_options};
+use client_core::writes::ApiWrite;
 use futures::future::BoxFuture;
 use http::{Method, Request, header};
 use kube::client::Body;
@@ -210,12 +210,7 @@ impl Client {
         options: &'a DeleteOptions,
     ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
         Box::pin(async move {
-            let mut document =
-                delete_options(&options.precondition, options.grace_period_seconds, options.propagation);
-            if options.dry_run {
-                document["dryRun"] = serde_json::json!(["All"]);
-            }
-            let body = serde_json::to_vec(&document).map_err(ClientError::request)?;
+            let body = options.to_json().to_string();
             self.request_bytes(Self::new_request_with_body(Method::DELETE, path, "application/json", body)?)
                 .await
         })

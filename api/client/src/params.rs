@@ -1,6 +1,6 @@
 //! Parameters of lists, watches and writes.
 
-use client_core::writes::{PatchType, Precondition, Propagation};
+use client_core::writes::{PatchType, Precondition, Propagation, delete_options};
 use serde_json::Value;
 
 /// Parameters of a list or watch.
@@ -87,7 +87,7 @@ impl ListParams {
     }
 
     /// Returns the path of a collection with these parameters.
-    pub(crate) fn append_to(&self, path: String) -> String {
+    pub fn append_to(&self, path: String) -> String {
         let mut query = Query::new(path);
         self.add_to(&mut query);
         query.finish()
@@ -130,6 +130,19 @@ impl Patch {
     pub fn with_subresource(mut self, subresource: impl Into<String>) -> Self {
         self.subresource = Some(subresource.into());
         self
+    }
+}
+
+// === impl DeleteOptions ===
+
+impl DeleteOptions {
+    /// Returns the `DeleteOptions` object of the API.
+    pub(crate) fn to_json(&self) -> Value {
+        let mut options = delete_options(&self.precondition, self.grace_period_seconds, self.propagation);
+        if self.dry_run {
+            options["dryRun"] = serde_json::json!(["All"]);
+        }
+        options
     }
 }
 

@@ -150,16 +150,11 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]; code 429 if a disruption budget forbids the eviction.
     pub async fn evict(&self, pod: &ObjectKey, options: &DeleteOptions) -> Result<(), ClientError> {
-        let delete = client_core::writes::delete_options(
-            &options.precondition,
-            options.grace_period_seconds,
-            options.propagation,
-        );
         let eviction = json!({
             "apiVersion": "policy/v1",
             "kind": "Eviction",
             "metadata": {"namespace": &*pod.namespace, "name": &*pod.name},
-            "deleteOptions": delete,
+            "deleteOptions": options.to_json(),
         });
         let path = ObjectRef::of::<Pod>(pod.clone()).path(Some("eviction"));
         let body = eviction.to_string().into_bytes();

@@ -9,11 +9,9 @@ use api::component;
 use api::flag_duration::parse_duration;
 use api::json::fields::items;
 use clap::Args;
-use client::Client;
 use client::core::writes::PatchType;
 use client::params::{DeleteOptions, ListParams};
 use futures::future::BoxFuture;
-use http::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -365,25 +363,11 @@ impl DrainArgs {
         let target = pod_lookup::target(pod);
         let grace_period_seconds = (self.grace_period >= 0).then_some(self.grace_period);
         let dry_run = self.nodes.dry_run == DryRun::Server;
+        let options = DeleteOptions { grace_period_seconds, dry_run, ..DeleteOptions::default() };
         let result = if self.disable_eviction {
-            let options = DeleteOptions { grace_period_seconds, dry_run, ..DeleteOptions::default() };
             session.client.delete_object(&target, &options).await.map(drop)
         } else {
-            let mut eviction = json!({
-                "apiVersion": "policy/v1",
-                "kind": "Eviction",
-                "metadata": {"name": &*target.key.name, "namespace": &*target.key.namespace},
-            });
-            if let Some(seconds) = grace_period_seconds {
-                eviction["deleteOptions"]["gracePeriodSeconds"] = json!(seconds);
-            }
-            if dry_run {
-                eviction["deleteOptions"]["dryRun"] = json!(["All"]);
-            }
-            let path = target.path(Some("eviction"));
-            let body = eviction.to_string();
-            let request = Client::new_request_with_body(Method::POST, &path, "application/json", body)?;
-            session.client.request_bytes(request).await.map(drop)
+            session.client.evict(&target.key, &options).await
         };
         match result {
             // The namespace controller deletes the pods of a terminating namespace.

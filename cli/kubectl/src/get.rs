@@ -15,7 +15,6 @@ use super::discovery::ApiResource;
 use super::error::{Error, Result, message};
 use super::print_flags::PrintArgs;
 use super::printers::{OutputFormat, in_columns, list_of, without_managed_fields};
-use super::raw_request::query_suffix;
 use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs, visit_list};
 use super::table::{self, PrintOptions, Table, TablePrinter};
 use super::terminal_text::StreamFilter;
@@ -285,13 +284,7 @@ impl GetOperation<'_> {
                 resource.object_path(namespace, name, self.arguments.subresource.as_deref())
             ),
             None => {
-                let query = query_suffix(&[
-                    ("labelSelector", params.label_selector.clone()),
-                    ("fieldSelector", params.field_selector.clone()),
-                    ("limit", params.limit.map(|limit| limit.to_string())),
-                    ("continue", params.continue_token.clone()),
-                ]);
-                format!("{}?includeObject={include}{query}", resource.collection_path(namespace))
+                params.append_to(format!("{}?includeObject={include}", resource.collection_path(namespace)))
             }
         };
         let mut request = Client::new_request(Method::GET, &path)?;

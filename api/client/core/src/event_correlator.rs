@@ -145,16 +145,7 @@ impl EventInfo {
 
 /// Returns a reference to an object.
 pub fn reference<K: api_typed::object::TypedObject>(object: &K) -> ObjectReference {
-    let meta = object.metadata();
-    ObjectReference {
-        api_version: Some(K::api_version(&()).into_owned()),
-        kind: Some(K::kind(&()).into_owned()),
-        namespace: meta.namespace.clone(),
-        name: meta.name.clone(),
-        uid: meta.uid.clone(),
-        resource_version: meta.resource_version.clone(),
-        field_path: None,
-    }
+    ObjectReference { resource_version: object.metadata().resource_version.clone(), ..object.object_ref(&()) }
 }
 
 // === impl EventCorrelator ===
