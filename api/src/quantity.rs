@@ -35,6 +35,11 @@ pub enum QuantityError {
 const NANO: i128 = 1_000_000_000;
 const MAX: i128 = i64::MAX as i128 * NANO;
 
+/// Suffixes of the powers of 1000, from -3 upwards.
+const DECIMAL_SUFFIXES: [&str; 10] = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
+/// Suffixes of the powers of 1024, from 0 upwards.
+const BINARY_SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+
 // === impl Quantity ===
 
 impl Quantity {
@@ -133,39 +138,24 @@ impl FromStr for Quantity {
 }
 
 fn parse_suffix(suffix: &str) -> Result<(QuantityFormat, u32, i32), QuantityError> {
-    let decimal = |exponent| Ok((QuantityFormat::DecimalSi, 10, exponent));
-    let binary = |exponent| Ok((QuantityFormat::BinarySi, 2, exponent));
-    match suffix {
-        "n" => decimal(-9),
-        "u" => decimal(-6),
-        "m" => decimal(-3),
-        "" => decimal(0),
-        "k" => decimal(3),
-        "M" => decimal(6),
-        "G" => decimal(9),
-        "T" => decimal(12),
-        "P" => decimal(15),
-        "E" => decimal(18),
-        "Ki" => binary(10),
-        "Mi" => binary(20),
-        "Gi" => binary(30),
-        "Ti" => binary(40),
-        "Pi" => binary(50),
-        "Ei" => binary(60),
-        _ => {
-            let Some(exponent) = suffix.strip_prefix(['e', 'E']) else {
-                let allowed = |ch: char| "eEinumkKMGTP+-".contains(ch) || ch.is_ascii_digit();
-                let known = suffix.chars().all(allowed);
-                return Err(if known { QuantityError::Suffix } else { QuantityError::Format });
-            };
-            let digits = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
-            if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-                return Err(QuantityError::Suffix);
-            }
-            let exponent = exponent.parse::<i32>().map_err(|_| QuantityError::Suffix)?;
-            Ok((QuantityFormat::DecimalExponent, 10, exponent.clamp(-1000, 1000)))
-        }
+    if let Some((_, power)) = DECIMAL_SUFFIXES.into_iter().zip(-3..).find(|(known, _)| *known == suffix) {
+        return Ok((QuantityFormat::DecimalSi, 10, 3 * power));
     }
+    if let Some((_, power)) = BINARY_SUFFIXES.into_iter().zip(0..).find(|(known, _)| *known == suffix) {
+        return Ok((QuantityFormat::BinarySi, 2, 10 * power));
+    }
+
+    let Some(exponent) = suffix.strip_prefix(['e', 'E']) else {
+        let allowed = |ch: char| "eEinumkKMGTP+-".contains(ch) || ch.is_ascii_digit();
+        let known = suffix.chars().all(allowed);
+        return Err(if known { QuantityError::Suffix } else { QuantityError::Format });
+    };
+    let digits = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(QuantityError::Suffix);
+    }
+    let exponent = exponent.parse::<i32>().map_err(|_| QuantityError::Suffix)?;
+    Ok((QuantityFormat::DecimalExponent, 10, exponent.clamp(-1000, 1000)))
 }
 
 /// Returns `whole.fraction × base^exponent` in billionths, rounded up and capped.
@@ -218,14 +208,13 @@ impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let small = self.nanos.abs() < 1024 * NANO;
         if self.format == QuantityFormat::BinarySi && !small && self.is_whole() {
-            const SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
             let mut value = self.nanos / NANO;
             let mut at = 0;
-            while value % 1024 == 0 && at + 1 < SUFFIXES.len() {
+            while value % 1024 == 0 && at + 1 < BINARY_SUFFIXES.len() {
                 value /= 1024;
                 at += 1;
             }
-            return write!(f, "{value}{}", SUFFIXES[at]);
+            return write!(f, "{value}{}", BINARY_SUFFIXES[at]);
         }
         let mut value = self.nanos;
         let mut exponent = -9;
@@ -239,8 +228,7 @@ impl fmt::Display for Quantity {
         if self.format == QuantityFormat::DecimalExponent {
             return if exponent == 0 { write!(f, "{value}") } else { write!(f, "{value}e{exponent}") };
         }
-        const SUFFIXES: [&str; 10] = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
-        write!(f, "{value}{}", SUFFIXES[((exponent + 9) / 3) as usize])
+        write!(f, "{value}{}", DECIMAL_SUFFIXES[((exponent + 9) / 3) as usize])
     }
 }
 

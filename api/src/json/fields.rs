@@ -76,7 +76,7 @@ pub(crate) fn existing_child<'a>(map: &'a mut JsonObject, name: &str) -> Option<
 }
 
 /// Returns the object in a field. Creates it if the field is missing or not an object.
-pub(crate) fn object_in<'a>(map: &'a mut JsonObject, name: &str) -> &'a mut JsonObject {
+pub fn object_in<'a>(map: &'a mut JsonObject, name: &str) -> &'a mut JsonObject {
     let slot = map.entry(name).or_insert_with(|| Value::Object(Map::new()));
     if !slot.is_object() {
         *slot = Value::Object(Map::new());

@@ -1,8 +1,6 @@
 //! Normalizes a document like decoding it into Go structs and encoding it again: removes unknown fields, nulls and
 //! omitted zero values, brings quantities and times into canonical form, and reports values of a wrong type.
 
-use std::fmt;
-
 use base64::Engine as _;
 use serde_json::{Map, Value};
 
@@ -24,6 +22,7 @@ pub struct DecodeReport {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TypeError {
     /// JSON type that does not match the field's type.
+    #[error("json: cannot unmarshal {found} into Go {} of type {expected}", go_target(.owner, .path))]
     Mismatch {
         /// Found type: `string`, `number 1.5`, …
         found: String,
@@ -35,26 +34,13 @@ pub enum TypeError {
         expected: String,
     },
     /// String that does not parse.
+    #[error("{0}")]
     Malformed(String),
 }
 
-// === impl TypeError ===
-
-impl fmt::Display for TypeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Mismatch { found, owner, expected, .. } if owner.is_empty() => {
-                write!(f, "json: cannot unmarshal {found} into Go value of type {expected}")
-            }
-            Self::Mismatch { found, owner, path, expected } => {
-                write!(
-                    f,
-                    "json: cannot unmarshal {found} into Go struct field {owner}.{path} of type {expected}"
-                )
-            }
-            Self::Malformed(message) => f.write_str(message),
-        }
-    }
+/// Names what a value is decoded into, as Go does.
+fn go_target(owner: &str, path: &str) -> String {
+    if owner.is_empty() { "value".to_owned() } else { format!("struct field {owner}.{path}") }
 }
 
 // === impl DecodeReport ===

@@ -1,9 +1,10 @@
 //! Stops and restarts of the workloads of an App. They are annotations of its entries, so each is a revision.
 
 use api::component::idle::SCALED_TO_ZERO;
+use api::json::fields::object_in;
 use serde_json::{Map, Value, json};
 
-use super::objects::{ObjectId, WorkloadKind, child};
+use super::objects::{ObjectId, WorkloadKind};
 use super::{APPLIED_REPLICAS, App, AppSpec, JobRuns, WAIT_FOR, as_job, entry_digest};
 
 /// Annotation of a workload that has no pods, or of a Job that does not run. The value is the cause.
@@ -66,16 +67,17 @@ pub(super) fn unskip(entry: &mut Value) {
 
 /// Changes the object for a stopped entry so that it has no pods.
 pub(super) fn remove_pods(object: &mut Map<String, Value>, kind: WorkloadKind) {
-    let annotations = child(child(object, "metadata"), "annotations");
+    let annotations = object_in(object_in(object, "metadata"), "annotations");
     // It differs from every number, so the replicas of an autoscaler are not kept.
     annotations.insert(APPLIED_REPLICAS.into(), "stopped".into());
     // With the record of an idle Deployment, the next request would start it.
     annotations.insert(SCALED_TO_ZERO.into(), "".into());
 
-    let spec = child(object, "spec");
+    let spec = object_in(object, "spec");
     if kind == WorkloadKind::DaemonSet {
         // No node has this label.
-        child(child(child(spec, "template"), "spec"), "nodeSelector").insert(STOPPED.into(), "true".into());
+        object_in(object_in(object_in(spec, "template"), "spec"), "nodeSelector")
+            .insert(STOPPED.into(), "true".into());
     } else {
         spec.insert("replicas".into(), json!(0));
     }
@@ -86,7 +88,7 @@ pub(super) fn remove_pods(object: &mut Map<String, Value>, kind: WorkloadKind) {
 
 /// Changes the object for a stopped CronJob so that it starts no runs.
 pub(super) fn suspend(object: &mut Map<String, Value>) {
-    let spec = child(object, "spec");
+    let spec = object_in(object, "spec");
     spec.insert("suspend".into(), true.into());
     // No date matches. A start then changes the schedule, so the runs in between are not made up for.
     spec.insert("schedule".into(), "0 0 31 2 *".into());
@@ -103,8 +105,8 @@ fn set_annotations(entry: &mut Value, stopped: &Value, restarted_at: &Value) {
 fn annotate(object: &mut Value, name: &str, value: &Value) {
     let differs = object["metadata"]["annotations"][name] != *value;
     let Some(object) = object.as_object_mut().filter(|_| differs) else { return };
-    let metadata = child(object, "metadata");
-    let annotations = child(metadata, "annotations");
+    let metadata = object_in(object, "metadata");
+    let annotations = object_in(metadata, "annotations");
 
     annotations.insert(name.into(), value.clone());
     annotations.retain(|key, value| key != name || !value.is_null());

@@ -1,14 +1,14 @@
 //! Entries of `spec.objects`: their identity, their digest, and the object that the controller writes for each.
 
 use api::component::json::controller_of;
-use api::json::fields::{items, text};
+use api::json::fields::{items, object_in, text};
 use api::quantity::Quantity;
 use derive_more::Display;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::{APP_LABEL, APPLIED_DIGEST, APPLIED_REPLICAS, App, CONTROLLER, lifecycle};
@@ -146,7 +146,7 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
     let id = ObjectId::of(entry);
     let mut object = entry.as_object().cloned().unwrap_or_default();
     object.remove("status");
-    let metadata = child(&mut object, "metadata");
+    let metadata = object_in(&mut object, "metadata");
     metadata.retain(|field, _| matches!(field.as_str(), "name" | "labels" | "annotations" | "finalizers"));
     metadata.insert("namespace".into(), app.namespace().into());
     if !id.is_claim() && !app.uid().is_empty() {
@@ -155,8 +155,8 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
     if id.is_job() {
         metadata.insert("name".into(), job_name(&id.name, revision).into());
     }
-    child(metadata, "labels").insert(APP_LABEL.into(), app.name().into());
-    let annotations = child(metadata, "annotations");
+    object_in(metadata, "labels").insert(APP_LABEL.into(), app.name().into());
+    let annotations = object_in(metadata, "annotations");
     annotations.insert(APPLIED_DIGEST.into(), entry_digest(entry).into());
     let Some(kind) = id.workload_kind() else {
         if id.is_cron_job() && lifecycle::is_stopped(entry) {
@@ -168,14 +168,15 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
     if let Some(replicas) = entry["spec"]["replicas"].as_i64() {
         annotations.insert(APPLIED_REPLICAS.into(), replicas.to_string().into());
     }
-    let spec = child(&mut object, "spec");
-    child(child(child(spec, "template"), "metadata"), "labels").insert(APP_LABEL.into(), app.name().into());
+    let spec = object_in(&mut object, "spec");
+    object_in(object_in(object_in(spec, "template"), "metadata"), "labels")
+        .insert(APP_LABEL.into(), app.name().into());
     match kind {
         // The controller sets it when it has recorded the result. A Job that is gone before would have none.
         WorkloadKind::Job => drop(spec.remove("ttlSecondsAfterFinished")),
         // An apply removes only fields that it owns, and defaults that remain make `Recreate` invalid.
         WorkloadKind::Deployment if entry["spec"]["strategy"]["type"] != "Recreate" => {
-            let limits = child(child(spec, "strategy"), "rollingUpdate");
+            let limits = object_in(object_in(spec, "strategy"), "rollingUpdate");
             for field in ["maxSurge", "maxUnavailable"] {
                 limits.entry(field).or_insert_with(|| "25%".into());
             }
@@ -230,7 +231,7 @@ fn keep_replication(desired: &mut Value, live: &Value) {
     let Some(Value::Array(templates)) = desired.pointer_mut("/spec/volumeClaimTemplates") else { return };
     for (template, live) in templates.iter_mut().zip(items(&live["spec"]["volumeClaimTemplates"])) {
         let Some(Value::Object(metadata)) = template.get_mut("metadata") else { continue };
-        let annotations = child(metadata, "annotations");
+        let annotations = object_in(metadata, "annotations");
         for key in [REPLICATE, FAILOVER] {
             annotations.remove(key);
             annotations
@@ -238,20 +239,6 @@ fn keep_replication(desired: &mut Value, live: &Value) {
         }
         if annotations.is_empty() && live["metadata"].get("annotations").is_none() {
             metadata.remove("annotations");
-        }
-    }
-}
-
-/// Returns a member that is an object. A missing one, or one of another type, becomes an empty object.
-pub(super) fn child<'a>(parent: &'a mut Map<String, Value>, name: &str) -> &'a mut Map<String, Value> {
-    let mut value = parent.entry(name).or_insert(Value::Null);
-    loop {
-        match value {
-            Value::Object(map) => return map,
-            other => {
-                *other = json!({});
-                value = other;
-            }
         }
     }
 }
