@@ -177,10 +177,7 @@ impl Resource {
 
 /// Returns an `apiVersion`, such as `apps/v1`, or `v1` for the core group.
 pub fn api_version<'a>(group: &str, version: &'a str) -> Cow<'a, str> {
-    match group.is_empty() {
-        true => Cow::Borrowed(version),
-        false => Cow::Owned(format!("{group}/{version}")),
-    }
+    if group.is_empty() { Cow::Borrowed(version) } else { Cow::Owned(format!("{group}/{version}")) }
 }
 
 /// Compares versions by preference: stable, beta, alpha, each from new to old. Other names come last, in alphabetical

@@ -45,7 +45,7 @@ impl<L: LabelSource + ?Sized> LabelSource for &L {
 }
 
 /// Operator of a label requirement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
 pub enum SelectorOperator {
     /// The label has one of the values.
     In,

@@ -90,10 +90,7 @@ impl Parser {
     }
 
     fn expect(&mut self, symbol: &str) -> Result<(), Issue> {
-        match self.accept(symbol) {
-            true => Ok(()),
-            false => Err(self.mismatch(&format!("'{symbol}'"))),
-        }
+        if self.accept(symbol) { Ok(()) } else { Err(self.mismatch(&format!("'{symbol}'"))) }
     }
 
     fn mismatch(&self, expected: &str) -> Issue {

@@ -1,17 +1,18 @@
 //! CEL types, and declared types with size limits.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use super::json_values::escape_field_name;
 
 /// CEL type.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, derive_more::Display)]
+#[display("{}", self.name())]
 pub enum CelType {
     /// Dynamic type, checked at run time.
     Dyn,
     /// `null_type`.
+    #[display("null")]
     Null,
     /// `bool`.
     Bool,
@@ -26,16 +27,21 @@ pub enum CelType {
     /// `bytes`.
     Bytes,
     /// `google.protobuf.Timestamp`.
+    #[display("timestamp")]
     Timestamp,
     /// `google.protobuf.Duration`.
+    #[display("duration")]
     Duration,
     /// `type`.
     Type,
     /// List of an element type.
+    #[display("list({_0})")]
     List(Arc<CelType>),
     /// Map of a key and a value type.
+    #[display("map({_0}, {_1})")]
     Map(Arc<CelType>, Arc<CelType>),
     /// Optional value.
+    #[display("optional_type({_0})")]
     Optional(Arc<CelType>),
     /// Object with declared fields.
     Object(Arc<CelObjectType>),
@@ -163,20 +169,6 @@ pub(super) const OPAQUE: &[(&str, &str)] = &[
     ("ResourceCheck", "kubernetes.authorization.ResourceCheck"),
     ("Decision", "kubernetes.authorization.Decision"),
 ];
-
-impl fmt::Display for CelType {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CelType::Null => f.write_str("null"),
-            CelType::Timestamp => f.write_str("timestamp"),
-            CelType::Duration => f.write_str("duration"),
-            CelType::List(inner) => write!(f, "list({inner})"),
-            CelType::Map(key, value) => write!(f, "map({key}, {value})"),
-            CelType::Optional(inner) => write!(f, "optional_type({inner})"),
-            other => f.write_str(other.name()),
-        }
-    }
-}
 
 // Types with the same name are declared at the same place.
 impl PartialEq for CelObjectType {

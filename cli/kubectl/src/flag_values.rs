@@ -32,19 +32,16 @@ pub fn label_selector(text: &str) -> Result<Value> {
     for requirement in parsed.requirements() {
         let key = requirement.key.as_str();
         let values = requirement.values.as_slice();
+        let operator: &str = requirement.operator.into();
         match (requirement.operator, values) {
             (SelectorOperator::In, [value]) if selector["matchLabels"][key].is_null() => {
                 selector["matchLabels"][key] = json!(value);
             }
-            (SelectorOperator::In, _) => {
-                expressions.push(json!({"key": key, "operator": "In", "values": values}))
+            (SelectorOperator::In | SelectorOperator::NotIn, _) => {
+                expressions.push(json!({"key": key, "operator": operator, "values": values}));
             }
-            (SelectorOperator::NotIn, _) => {
-                expressions.push(json!({"key": key, "operator": "NotIn", "values": values}))
-            }
-            (SelectorOperator::Exists, _) => expressions.push(json!({"key": key, "operator": "Exists"})),
-            (SelectorOperator::DoesNotExist, _) => {
-                expressions.push(json!({"key": key, "operator": "DoesNotExist"}))
+            (SelectorOperator::Exists | SelectorOperator::DoesNotExist, _) => {
+                expressions.push(json!({"key": key, "operator": operator}));
             }
             _ => return message(format!("invalid selector \"{text}\": objects cannot contain < or >")),
         }

@@ -123,17 +123,14 @@ impl Semver {
 
     /// Compares two versions by precedence; build metadata does not count.
     pub(super) fn compare(&self, other: &Semver) -> Ordering {
-        let prerelease = match (self.prerelease.is_empty(), other.prerelease.is_empty()) {
-            (true, true) => Ordering::Equal,
-            (true, false) => Ordering::Greater,
-            (false, true) => Ordering::Less,
-            (false, false) => {
-                let pairs = self.prerelease.iter().zip(&other.prerelease);
-                let first = pairs.map(|(a, b)| compare_identifiers(a, b)).find(|compare| compare.is_ne());
-                first.unwrap_or_else(|| self.prerelease.len().cmp(&other.prerelease.len()))
-            }
-        };
-        self.numbers.cmp(&other.numbers).then(prerelease)
+        // A release is higher than its pre-releases.
+        let release = |version: &Semver| (version.numbers, version.prerelease.is_empty());
+        release(self).cmp(&release(other)).then_with(|| self.identifiers().cmp(other.identifiers()))
+    }
+
+    /// Returns the identifiers of the pre-release. Numeric ones are `Ok`, so they are lower than alphanumeric ones.
+    fn identifiers(&self) -> impl Iterator<Item = Result<u64, &str>> {
+        self.prerelease.iter().map(|identifier| identifier.parse::<u64>().map_err(|_| &**identifier))
     }
 }
 
@@ -145,14 +142,4 @@ fn number(text: &str, part: &'static str) -> Result<u64, EvalError> {
         return EvalError::other(format!("{part} number must not contain leading zeroes {text:?}"));
     }
     text.parse().map_err(|_| EvalError::Other(format!("{part} number {text:?} is too large")))
-}
-
-/// Numeric identifiers are lower than alphanumeric ones.
-fn compare_identifiers(a: &str, b: &str) -> Ordering {
-    match (a.parse::<u64>(), b.parse::<u64>()) {
-        (Ok(a), Ok(b)) => a.cmp(&b),
-        (Ok(_), Err(_)) => Ordering::Less,
-        (Err(_), Ok(_)) => Ordering::Greater,
-        (Err(_), Err(_)) => a.cmp(b),
-    }
 }
