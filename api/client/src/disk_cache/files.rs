@@ -62,10 +62,7 @@ impl CacheFiles {
 
     /// Returns the content of an entry, or `None` if it does not exist.
     pub(super) fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let mut file = match fs::read(self.path(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
-        };
+        let Some(mut file) = hostfile::if_exists(fs::read(self.path(name)))? else { return Ok(None) };
         let key = fs::read(key_path(&self.dir));
         let key =
             parse_key(&key.map_err(|error| io::Error::other(format!("cannot read its key: {error}")))?)?;

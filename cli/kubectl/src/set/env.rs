@@ -1,5 +1,6 @@
 //! `set env`: sets, removes, imports and lists environment variables.
 
+use api::json::fields::items;
 use api_typed::object::ObjectKey;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -72,7 +73,8 @@ pub(super) async fn run(change: &AssignmentArgs, arguments: &EnvArgs, connection
         if containers(object, pattern).next().is_none() {
             report!("Warning: {} does not have any containers matching \"{pattern}\"", name_of(object));
         }
-        let overwritten = containers(object, pattern).flat_map(variables).find(|existing| {
+        let mut variables = containers(object, pattern).flat_map(|container| items(&container["env"]));
+        let overwritten = variables.find(|existing| {
             find(&changes, &existing["name"]).is_some_and(|other| !is_removal(other) && other != *existing)
         });
         if let Some(existing) = overwritten.filter(|_| !arguments.overwrite) {
@@ -80,7 +82,7 @@ pub(super) async fn run(change: &AssignmentArgs, arguments: &EnvArgs, connection
             return message(format!("'{name}' already has a value, and --overwrite is false"));
         }
         Ok(containers_patch(object, |container| {
-            env_patch(variables(container), &changes)
+            env_patch(items(&container["env"]), &changes)
                 .filter(|_| is_selected(pattern, text_at(container, "/name")))
         }))
     })
@@ -160,10 +162,6 @@ pub(super) fn containers<'a>(object: &'a Value, pattern: &'a str) -> impl Iterat
     all.flatten().filter(move |container| is_selected(pattern, text_at(container, "/name")))
 }
 
-fn variables(container: &Value) -> &[Value] {
-    container["env"].as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Returns a variable for each requested key of a ConfigMap or Secret.
 async fn import(session: &CliSession, source: &str, arguments: &EnvArgs) -> Result<Vec<Value>> {
     let (kind, name) = source.split_once('/').unwrap_or((source, ""));
@@ -194,7 +192,7 @@ async fn list(session: &CliSession, found: &ResourceInfo, pattern: &str, resolve
     let mut errors = Vec::new();
     for container in containers(&found.value, pattern) {
         print_line(&format!("# {kind} {name}, container {}", text_at(container, "/name")))?;
-        for variable in variables(container) {
+        for variable in items(&container["env"]) {
             let name = text_at(variable, "/name");
             let from = &variable["valueFrom"];
             let (kind, source) = match (from.get("configMapKeyRef"), from.get("secretKeyRef")) {
