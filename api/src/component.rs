@@ -15,6 +15,7 @@ pub mod idle;
 pub mod json;
 pub mod node_affinity;
 pub mod node_labels;
+pub mod nvidia;
 pub mod platform;
 pub mod pod_references;
 pub mod pod_security;

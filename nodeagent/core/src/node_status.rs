@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use api::component::nvidia;
 use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::time::to_api_time;
 use cri::Image;
@@ -18,7 +19,7 @@ use crate::devices::DeviceCount;
 use crate::eviction::NodePressure;
 
 /// Handlers of RuntimeClasses that a node has, besides the default. The container runtime behaves like runc.
-pub const RUNTIME_HANDLERS: &[&str] = &["runc"];
+pub const RUNTIME_HANDLERS: &[&str] = &["runc", nvidia::HANDLERS[0], nvidia::HANDLERS[1]];
 
 /// Properties of the host and settings of the agent.
 #[derive(Clone, Debug, Default)]

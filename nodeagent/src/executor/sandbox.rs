@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use api::component::nvidia::is_implicit_class;
 use api_typed::object::Object as _;
 use client::core::event_correlator::EventType;
 use cri::SandboxStatus;
@@ -22,21 +23,25 @@ const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(2);
 const NETWORK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_NETWORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks that the node has the container runtime of the pod's RuntimeClass.
-async fn check_runtime_class(node: &KubeletContext, pod: &Pod) -> Result<(), RunSandboxError> {
+/// Returns the handler of the pod's RuntimeClass; empty for the default one. Fails if the node does not have it.
+pub(super) async fn runtime_handler(node: &KubeletContext, pod: &Pod) -> Result<String, RunSandboxError> {
     let Some(name) = pod::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
-        return Ok(());
+        return Ok(String::new());
     };
 
     let request = async { Ok(node.client.get_opt::<RuntimeClass>(None, name).await?.map(Arc::new)) };
     let class = node.objects.saved.fetch_optional(pod, (None, name), request).await;
     let class = class.map_err(|error| RunSandboxError::ReadRuntimeClass(Arc::new(error)))?;
-    let class = class.ok_or_else(|| RunSandboxError::RuntimeClassNotFound(name.to_owned()))?;
+    let handler = match class {
+        Some(class) => class.handler.clone(),
+        None if is_implicit_class(name) => name.to_owned(),
+        None => return Err(RunSandboxError::RuntimeClassNotFound(name.to_owned())),
+    };
 
-    if nodeagent_core::node_status::RUNTIME_HANDLERS.contains(&class.handler.as_str()) {
-        Ok(())
+    if nodeagent_core::node_status::RUNTIME_HANDLERS.contains(&handler.as_str()) {
+        Ok(handler)
     } else {
-        Err(RunSandboxError::UnknownHandler(class.handler.clone()))
+        Err(RunSandboxError::UnknownHandler(handler))
     }
 }
 
@@ -50,7 +55,7 @@ pub(super) async fn run_sandbox(
     if let Some(refused) = pod_fields::refused_pod_field(pod, has_selinux()) {
         return Err(RunSandboxError::RefusedField(refused));
     }
-    check_runtime_class(node, pod).await?;
+    runtime_handler(node, pod).await?;
     if !pod::host_network(pod) {
         wait_for_network(node, pods, pod).await?;
     }
