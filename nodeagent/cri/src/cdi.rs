@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+/// Start of the names of the devices in the spec that `nvidia-ctk cdi generate` writes.
+pub const NVIDIA_GPU_PREFIX: &str = "nvidia.com/gpu=";
+
 /// CDI devices of a container. The runtime finds what they consist of in the node's CDI specs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CdiDevices {

@@ -23,7 +23,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use auth::{AuthConfig, InvalidAuthField};
-pub use cdi::{CdiDevices, host_path};
+pub use cdi::{CdiDevices, NVIDIA_GPU_PREFIX, host_path};
 pub use cni_core::{Attachment, NetworkStatus};
 pub use exec_options::ExecOptions;
 pub use options::{ProcessOptions, Rlimit, VolumeSeed, fs_group_mode};

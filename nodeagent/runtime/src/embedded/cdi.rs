@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use cri::{CdiDevices, RuntimeError};
+use cri::{CdiDevices, NVIDIA_GPU_PREFIX, RuntimeError};
 use serde_json::Value;
 
 pub(super) use self::edits::ContainerEdits;
@@ -23,6 +23,8 @@ pub(super) use self::edits::ContainerEdits;
 const STATIC_DIR: &str = "/etc/cdi";
 /// Directory of the specs that drivers generate. They take precedence.
 const DYNAMIC_DIR: &str = "/var/run/cdi";
+/// Advice about a missing or outdated spec of NVIDIA. The path of the spec follows.
+const GENERATE: &str = "on the node, run: sudo nvidia-ctk cdi generate --output=";
 /// Maximum size of a spec, in bytes.
 const MAX_SPEC_SIZE: u64 = 8 << 20;
 
@@ -30,8 +32,10 @@ const MAX_SPEC_SIZE: u64 = 8 << 20;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CdiError {
     /// Begins with containerd's words, because that is what users search for.
-    #[error("unresolvable CDI devices {name}: no spec in {STATIC_DIR} or {DYNAMIC_DIR} has it{unreadable}")]
-    Unresolvable { name: String, unreadable: String },
+    #[error("unresolvable CDI devices {name}: no spec in {STATIC_DIR} or {DYNAMIC_DIR} has it{details}")]
+    Unresolvable { name: String, details: String },
+    #[error("{file} is missing, as after an update of the driver; {GENERATE}{spec}")]
+    Outdated { file: PathBuf, spec: PathBuf },
     #[error("{name} is in both {first} and {second}; remove one of them")]
     Conflict { name: String, first: PathBuf, second: PathBuf },
     #[error("cannot use {path}: {cause}")]
@@ -97,9 +101,12 @@ fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiE
     let mut edits = ContainerEdits::default();
     let mut used = BTreeSet::new();
     for name in names {
+        let is_nvidia = name.starts_with(NVIDIA_GPU_PREFIX);
         let mut found = specs.iter().rev().filter_map(|spec| Some((spec, spec.device(name)?)));
         let Some((spec, device)) = found.next() else {
-            return Err(CdiError::Unresolvable { name: name.clone(), unreadable });
+            let advice =
+                if is_nvidia { format!("; {GENERATE}{STATIC_DIR}/nvidia.yaml") } else { String::new() };
+            return Err(CdiError::Unresolvable { name: name.clone(), details: unreadable + advice.as_str() });
         };
         if let Some((other, _)) = found.next().filter(|(other, _)| other.priority == spec.priority) {
             let first = other.path.clone();
@@ -107,7 +114,12 @@ fn resolve_in(dirs: &[PathBuf], names: &[String]) -> Result<ContainerEdits, CdiE
             return Err(CdiError::Conflict { name: name.clone(), first, second });
         }
         if used.insert(&spec.path) {
-            edits.append(spec.edits(&spec.content)?);
+            let common = spec.edits(&spec.content)?;
+            // The names of NVIDIA's libraries contain the version of the driver.
+            if is_nvidia && let Some(file) = common.missing_source() {
+                return Err(CdiError::Outdated { file, spec: spec.path.clone() });
+            }
+            edits.append(common);
         }
         edits.append(spec.edits(device)?);
     }

@@ -51,6 +51,11 @@ impl ContainerEdits {
         self.additional_gids.extend(later.additional_gids);
     }
 
+    /// Returns a source of a bind mount that the host does not have.
+    pub(super) fn missing_source(&self) -> Option<PathBuf> {
+        self.mounts.iter().find(|it| it.is_bind() && !it.host_path.exists()).map(|it| it.host_path.clone())
+    }
+
     /// Checks the edits, and adds their environment variables, bind mounts and groups. They take precedence over those
     /// of the pod, as in containerd.
     pub(in crate::embedded) fn configure(&self, config: &mut ContainerConfig) -> Result<(), CdiError> {

@@ -73,6 +73,30 @@ fn container_does_not_start_without_a_part_of_its_devices() {
 }
 
 #[test]
+fn missing_or_outdated_spec_of_nvidia_is_to_be_generated() {
+    let folder = tempfile::tempdir().unwrap();
+    let find = || resolve_in(&[folder.path().to_owned()], &["nvidia.com/gpu=0".to_owned()]);
+    let missing = find().unwrap_err().to_string();
+    assert!(missing.ends_with("nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"), "{missing}");
+
+    let file = folder.path().join("nvidia.json");
+    let library = folder.path().join("libcuda.so.550");
+    let node =
+        json!({"path": "/dev/nvidia0", "major": 195, "fileMode": 438, "permissions": "rwm", "gid": 44});
+    let spec = json!({
+        "kind": "nvidia.com/gpu",
+        "devices": [{"name": "0", "containerEdits": {"deviceNodes": [node], "additionalGids": [44]}}],
+        "containerEdits": {"mounts": [{"hostPath": library, "containerPath": "/lib/libcuda.so.550"}]},
+    });
+    fs::write(&file, spec.to_string()).unwrap();
+    let outdated = find().unwrap_err().to_string();
+    assert!(outdated.ends_with(&format!("cdi generate --output={}", file.display())), "{outdated}");
+
+    fs::write(library, "").unwrap();
+    find().unwrap();
+}
+
+#[test]
 fn edits_change_the_container() {
     let edits = resolve_with(&[], &["0"]).unwrap();
     let mut config = config();
