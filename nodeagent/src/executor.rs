@@ -20,13 +20,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use nodeagent_core::container_options::limit_resources;
 use nodeagent_core::cri_config::{self, RunContainerOptions};
+use nodeagent_core::devices::nvidia::VisibleDevices;
 use nodeagent_core::lifecycle::{
     CreateContainerError, PodAction, PodEvent, PodEventInfo, ReleaseVolumesError, ResizeError,
     RuntimePodStatus,
 };
 use nodeagent_core::{dra, env, network_files, pod, pod_fields, qos, security_context};
 
-use self::sandbox::run_sandbox;
+use self::sandbox::{run_sandbox, runtime_handler};
 pub(crate) use self::status_writer::{delete_pod, patch_status};
 use crate::context::{KubeletContext, until_listed};
 use crate::image_manager::ImageManager;
@@ -95,6 +96,7 @@ impl KubeletContext {
         }
 
         // Build the configuration for the runtime, and add what device plugins and DRA drivers provide.
+        let visible_devices = VisibleDevices::of(&env, &image);
         let node_memory = self.machine.memory_bytes;
         let options =
             RunContainerOptions { attempt, image, env, mounts, devices, log_path, security, node_memory };
@@ -104,6 +106,13 @@ impl KubeletContext {
         allocations.map_err(config_error)?.into_iter().for_each(|allocation| allocation.apply(&mut config));
         config.cdi_devices.add(self.dra.cdi_devices(pod, spec).await.map_err(config_error)?);
         config.cdi_devices.node_dirs = self.config.node_dirs();
+        if let Some(visible_devices) = visible_devices {
+            let handler = runtime_handler(self, pod).await.map_err(config_error)?;
+            if let Some(warning) = visible_devices.apply(pod, &handler, &mut config) {
+                let message = format!("Container {container}: {warning}");
+                self.recorder.event(pod.as_ref(), EventType::Warning, "VisibleDevicesIgnored", message);
+            }
+        }
 
         let id = self.runtime.create_container(&sandbox.id, config).await.map_err(|error| match error {
             RuntimeError::InvalidConfig(message) => CreateContainerError::Config(message),

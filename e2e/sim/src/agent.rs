@@ -477,6 +477,7 @@ fn image(target: &Pod, container: &str) -> Image {
         digests: Vec::new(),
         size_bytes: 0,
         user: String::new(),
+        env: Vec::new(),
         imported: false,
         pinned: false,
         last_used_at: None,

@@ -1,6 +1,8 @@
 //! Allocation of the devices that device plugins offer as extended resources.
 //! <https://kubernetes.io/docs/concepts/extend-kubernetes/compute-storage-net/device-plugins/>
 
+pub mod nvidia;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -138,6 +140,7 @@ impl PodDevices {
 impl Allocation {
     /// Gives a container the devices. Its own environment variables and mounts take precedence.
     pub fn apply(self, config: &mut ContainerConfig) {
+        config.cdi_devices.add(nvidia::allocated(&self));
         config.cdi_devices.add(self.cdi_devices);
         for (name, value) in self.env {
             if config.env.iter().all(|(existing, _)| *existing != name) {

@@ -70,6 +70,7 @@ mod tests {
             digests: vec![],
             size_bytes: 10,
             user: String::new(),
+            env: vec![],
             imported: false,
             pinned: false,
             last_used_at: Timestamp::from_second(used).ok(),

@@ -108,8 +108,7 @@ mod tests {
     use super::*;
 
     fn image(imported: bool) -> Option<Image> {
-        let (id, user, tags, digests) = Default::default();
-        Some(Image { id, user, tags, digests, size_bytes: 0, imported, pinned: imported, last_used_at: None })
+        Some(Image { imported, pinned: imported, ..Image::default() })
     }
 
     #[test]

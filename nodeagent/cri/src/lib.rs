@@ -443,6 +443,8 @@ pub struct Image {
     pub size_bytes: u64,
     /// User from the image configuration, as written there.
     pub user: String,
+    /// Variables from the image configuration, as `NAME=value`.
+    pub env: Vec<String>,
     /// Whether it was loaded from an archive or built on the node, so that it may not exist in any registry.
     pub imported: bool,
     /// Whether garbage collection must keep it, because it could not be pulled again.

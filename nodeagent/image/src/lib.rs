@@ -515,6 +515,7 @@ impl From<&ImageRecord> for Image {
             digests: record.digests.clone(),
             size_bytes: record.size,
             user: record.run.user.clone(),
+            env: record.run.env.clone(),
             imported: record.local,
             pinned: record.local && !record.unpinned,
             last_used_at: record.last_used.and_then(|second| Timestamp::from_second(second).ok()),

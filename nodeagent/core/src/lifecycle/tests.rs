@@ -198,6 +198,7 @@ fn image() -> Image {
         digests: vec![],
         size_bytes: 1,
         user: String::new(),
+        env: vec![],
         imported: false,
         pinned: false,
         last_used_at: None,
