@@ -98,9 +98,11 @@ fn check_nodes(
         cx.refuse(&workload.key(), message);
     } else if !allowed.into_iter().any(has_room) {
         let wanted: Vec<String> = requests.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
+        let has_gpus = requests.keys().any(|name| is_extended(name));
+        let note = if has_gpus { "; a node has GPUs only while their device plugin runs on it" } else { "" };
         let message = format!(
             "reserves {}, and none of the nodes that it may use has that much; lower its reservations, cpu_shares \
-             or gpus, or add a node",
+             or gpus, or add a node{note}",
             wanted.join(", ")
         );
         cx.refuse(&workload.key(), message);

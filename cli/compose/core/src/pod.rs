@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use api::component::nvidia;
 use api::names::{is_dns1123_label, is_dns1123_subdomain, is_qualified_name};
 use api_typed::annotations::{DOCKER_DNS, HOST_GATEWAY};
 use api_typed::app::{APP_LABEL, SERVICE_LABEL};
@@ -59,9 +60,7 @@ pub(crate) fn template(
         add_hostname(cx, service, on_host, &mut template);
         add_resolver(cx, service, &mut template);
         add_sysctls(cx, service, on_host, &mut template);
-        if let Some(runtime) = service.runtime.as_deref().filter(|runtime| *runtime != "runc") {
-            template.set(cx, &key.at("runtime"), &["runtimeClassName"], json!(runtime));
-        }
+        add_runtime(cx, service, &mut template);
     }
     if !on_host {
         template.annotations.insert(DOCKER_DNS.to_owned(), "true".to_owned());
@@ -88,6 +87,20 @@ pub(crate) fn annotations(
         is_valid
     });
     annotations
+}
+
+fn add_runtime(cx: &mut Context<'_>, service: &Service, template: &mut Template) {
+    let Some(runtime) = service.runtime.as_deref().filter(|runtime| *runtime != "runc") else { return };
+    let key = Key::of(service).at("runtime");
+    template.set(cx, &key, &["runtimeClassName"], json!(runtime));
+
+    // In Docker, the variable NVIDIA_VISIBLE_DEVICES is enough.
+    let has_reservation =
+        service.deploy.as_ref().is_some_and(|it| !it.resources.reservations.devices.is_empty());
+    let gets_gpu = has_reservation || !service.gpus.is_empty() || service.privileged;
+    if nvidia::HANDLERS.contains(&runtime) && !gets_gpu {
+        cx.refuse(&key, "gives the container no GPU by itself; add gpus: [{count: 1}]");
+    }
 }
 
 fn add_namespaces(cx: &mut Context<'_>, service: &Service, template: &mut Template) {

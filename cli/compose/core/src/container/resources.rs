@@ -63,6 +63,13 @@ fn gpu(cx: &mut Context<'_>, request: &DeviceRequest, key: &Key<'_>) -> Option<(
     let resource = match request.driver.as_deref() {
         None | Some("nvidia") => "nvidia.com/gpu",
         Some("amd") => "amd.com/gpu",
+        Some("cdi") => {
+            cx.refuse(
+                &key.at("driver"),
+                "cannot name CDI devices; for a GPU, use driver: nvidia and count: 1",
+            );
+            return None;
+        }
         Some(_) => {
             cx.refuse(&key.at("driver"), "must be nvidia or amd; for other devices, write manifests");
             return None;

@@ -89,7 +89,7 @@ fn add_devices(
     for (index, device) in service.devices.iter().enumerate() {
         let path = &device.source;
         if !path.starts_with('/') {
-            let message = "must be an absolute path; for a GPU, use gpus";
+            let message = "must be an absolute path; for a GPU, replace it with gpus: [{count: 1}]";
             cx.refuse(&Key::of(service).at("devices").at(index), message);
             continue;
         }
