@@ -22,6 +22,7 @@ use hickory_server::proto::rr::{Name, RData, RecordType};
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
 use proxy_core::zone::{ClusterZone, LookupResult, QueryType, Record};
+use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tracing::debug;
 
@@ -146,7 +147,8 @@ impl DnsHandler {
     async fn respond(&self, request: &Request) -> (Metadata, Option<Edns>, DnsResponse) {
         let start = Instant::now();
         self.activity.received.fetch_add(1, Ordering::Relaxed);
-        let sections = self.resolve(request).await;
+        let mut sections = self.resolve(request).await;
+        shuffle_addresses(&mut sections.answers);
         self.activity.answered.fetch_add(1, Ordering::Relaxed);
 
         if let Ok(info) = request.request_info() {
@@ -279,6 +281,14 @@ impl DnsHandler {
     }
 }
 
+/// Changes the order of addresses, as CoreDNS does, because most clients take the first one. Aliases stay before them.
+fn shuffle_addresses(answers: &mut [DnsRecord]) {
+    let is_address = |record: &DnsRecord| record.record_type().is_ip_addr();
+    for addresses in answers.chunk_by_mut(|a, b| is_address(a) && is_address(b)) {
+        addresses.shuffle(&mut rand::rng());
+    }
+}
+
 fn flags(request: &Request) -> Flags {
     Flags {
         recursion_desired: request.metadata.recursion_desired,
@@ -356,6 +366,43 @@ mod tests {
         };
         tokio::join!(ask("signed.example."), upstream);
         ask("Signed.Example.").await;
+    }
+
+    #[tokio::test]
+    async fn addresses_come_in_changing_order_after_their_alias() {
+        use k8s_openapi::api::core::v1::Service;
+        use k8s_openapi::api::discovery::v1::EndpointSlice;
+        use serde_json::{from_value, json};
+
+        let many: Service = from_value(json!({"spec": {"clusterIP": "None"}})).unwrap();
+        let endpoints = json!([{"addresses": ["192.0.2.1"]}, {"addresses": ["192.0.2.2"]}]);
+        let slice: EndpointSlice =
+            from_value(json!({"addressType": "IPv4", "endpoints": endpoints})).unwrap();
+        let alias = json!({"type": "ExternalName", "externalName": "many.default.svc.cluster.local"});
+        let alias: Service = from_value(json!({"spec": alias})).unwrap();
+        let mut zone = ClusterZone::new("cluster.local");
+        zone.set("default", "many", Some((&many, &mut std::iter::once(&slice))));
+        zone.set("default", "alias", Some((&alias, &mut std::iter::empty())));
+        let handler = DnsHandler {
+            zone: Arc::new(ArcSwap::from_pointee(zone)),
+            upstream: None,
+            forwarder: Forwarder::new(),
+            activity: Arc::default(),
+            lookups: Arc::default(),
+        };
+
+        let name = Name::from_ascii("alias.default.svc.cluster.local.").unwrap();
+        let mut query = Message::query();
+        query.queries.push(hickory_server::proto::op::Query::query(name, RecordType::A));
+        let request = Request::from_bytes(query.to_vec().unwrap(), ([127, 0, 0, 1], 1).into(), Protocol::Udp);
+        let request = request.unwrap();
+        let mut first_addresses = std::collections::BTreeSet::new();
+        for _ in 0..64 {
+            let answers = handler.response_message(&request).await.answers;
+            assert_eq!(answers[0].record_type(), RecordType::CNAME);
+            first_addresses.insert(answers[1].to_string());
+        }
+        assert_eq!(first_addresses.len(), 2);
     }
 
     #[test]
