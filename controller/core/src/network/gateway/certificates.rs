@@ -54,7 +54,8 @@ struct Leaf {
 /// Returns the TLS settings of an Ingress whose rules have these hostnames, and that redirects the `aliases` to them.
 ///
 /// A wildcard in `spec.tls` gets a virtual host only if a rule has it. Otherwise it stands for the hostnames that it
-/// matches in the namespace, so that other namespaces can use other names of the domain.
+/// matches in the namespace, so that other namespaces can use other names of the domain. As in ingress-nginx, a
+/// hostname that no entry lists gets a certificate of the Ingress that is valid for it.
 pub fn of_ingress<'a>(
     ingress: &'a Ingress,
     (hostnames, aliases): (&BTreeSet<&'a str>, &'a [String]),
@@ -82,6 +83,7 @@ pub fn of_ingress<'a>(
     }
     let mut others: BTreeSet<&str> = hostnames.union(&without_secret).copied().collect();
     others.extend(aliases.iter().map(String::as_str));
+    let leaves = leaves(ingress, tls);
     let mut by_secret = BTreeMap::<&str, BTreeSet<&str>>::new();
     for hostname in others.into_iter().filter(|name| secrets.get(namespace, name).is_none()) {
         let wildcard = format!("*.{}", hostname.split_once('.').unwrap_or_default().1);
@@ -91,7 +93,12 @@ pub fn of_ingress<'a>(
             None if own.is_some() || without_secret.contains(hostname) => {
                 found.add_without_secret(hostname, tls)
             }
-            None => found.add_fallback(hostname, fallback, tls),
+            None => {
+                match leaves.iter().find(|(_, leaf)| leaf.names.iter().any(|name| covers(name, hostname))) {
+                    Some((name, _)) => by_secret.entry(*name).or_default().extend([hostname]),
+                    None => found.add_fallback(hostname, fallback, tls),
+                }
+            }
         }
     }
     for (name, hostnames) in by_secret {
@@ -152,6 +159,16 @@ fn entries(ingress: &Ingress) -> impl Iterator<Item = &IngressTLS> {
 
 fn secret_name(entry: &IngressTLS) -> Option<&str> {
     entry.secret_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// Returns the certificates in `spec.tls`, by the names of their Secrets.
+fn leaves<'a>(ingress: &'a Ingress, tls: &TlsReader) -> BTreeMap<&'a str, Leaf> {
+    let leaf = |name: &'a str| {
+        // Error ignored: the entry of the Secret reports it.
+        let certificate = tls.certificate(&Key::new(ingress.namespace(), name)).ok()?;
+        Some((name, Leaf::parse(&certificate)?))
+    };
+    entries(ingress).filter_map(secret_name).filter_map(leaf).collect()
 }
 
 /// Returns the hosts of an entry. One without any applies to all hostnames of its Ingress.

@@ -35,7 +35,10 @@ fn https_redirect(served: &Served<'_>, host: &Host<'_>, has_certificate: bool) -
     let Settings { redirects, routing, .. } = served.settings();
     let is_nginx =
         served.dialect == Dialect::Nginx || (served.dialect == Dialect::Orlop && served.reading.is_for_nginx);
-    let is_wanted = redirects.to_https.unwrap_or(is_nginx && host.has_tls());
+    // A certificate in `spec.tls` can be for more hostnames than its entry lists.
+    let has_tls =
+        host.has_tls() || (has_certificate && served.spec.tls.as_ref().is_some_and(|it| !it.is_empty()));
+    let is_wanted = redirects.to_https.unwrap_or(is_nginx && has_tls);
     // The loss of a Secret must not make clients send their credentials without TLS.
     let needs_tls =
         served.refuses_clients || (served.reading.is_for_nginx && redirects.to_https == Some(true));

@@ -133,6 +133,22 @@ fn certificate_is_published_only_while_it_is_valid_and_used() {
 }
 
 #[test]
+fn certificate_also_serves_a_hostname_that_its_entry_does_not_list() {
+    for (host, is_covered) in [("a.example", true), ("b.example", false)] {
+        let mut cluster = cluster();
+        put_certificate(&mut cluster, "default", "tls");
+        put_ingress(&mut cluster, "shop", host, "web");
+        let tls = json!([{"hosts": ["www.example"], "secretName": "tls"}]);
+        cluster.patch("ingresses", "shop", json!({"spec": {"ingressClassName": "nginx", "tls": tls}}));
+
+        let https = format!("0.0.0.0:443 '{host}' [default/tls]");
+        assert_eq!(served(&mut cluster).iter().any(|line| line.starts_with(&https)), is_covered);
+        let redirect = Filter::Redirect(Redirect::to_https());
+        assert_eq!(http_routes(&mut cluster)[0].filters.contains(&redirect), is_covered);
+    }
+}
+
+#[test]
 fn failed_reads_withdraw_nothing() {
     let mut cluster = cluster();
     put_ingress(&mut cluster, "shop", "a.example", "web");
