@@ -121,10 +121,7 @@ async fn find(
                 visit_list(session, &api.resource, scope.as_deref(), params.clone(), add).await?;
             }
             if found.is_empty() {
-                match &scope {
-                    Some(namespace) => report!("No resources found in {namespace} namespace."),
-                    None => report!("No resources found"),
-                }
+                resource_builder::report_none(scope.as_deref());
             }
         }
         ParsedResources::Names(pairs) => {

@@ -212,7 +212,7 @@ pub async fn replace(arguments: &ReplaceArgs) -> Result<()> {
 pub async fn edit(arguments: &EditArgs) -> Result<()> {
     let validation = field_validation(&arguments.validate)?;
     let session = CliSession::open(&arguments.connection, &arguments.field_manager).await?;
-    for found in arguments.resources.find(&session).await? {
+    for found in arguments.resources.find_or_all(&session).await? {
         let mut original: Value = match &arguments.subresource {
             Some(name) => session.client.get_path(&found.target.path(Some(name.as_str()))).await?,
             None => found.value.clone(),

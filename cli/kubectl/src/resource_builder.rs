@@ -109,6 +109,11 @@ impl ResourceNameArgs {
     pub async fn find(&self, session: &CliSession) -> Result<Vec<ResourceInfo>> {
         ResourceArgs { names: self.clone(), selectors: SelectorArgs::default() }.find(session).await
     }
+
+    /// Reads the objects like [`ResourceArgs::find_or_all`].
+    pub(crate) async fn find_or_all(&self, session: &CliSession) -> Result<Vec<ResourceInfo>> {
+        ResourceArgs { names: self.clone(), selectors: SelectorArgs::default() }.find_or_all(session).await
+    }
 }
 
 // === impl SelectorArgs ===
@@ -201,6 +206,17 @@ impl ResourceArgs {
         Ok(found)
     }
 
+    /// Reads all objects like [`ResourceArgs::find`], but a type without a name needs no `--all`. Says so if there is none.
+    pub(crate) async fn find_or_all(&self, session: &CliSession) -> Result<Vec<ResourceInfo>> {
+        let mut arguments = self.clone();
+        arguments.selectors.all |= matches!(self.names.words.as_slice(), [word] if !word.contains('/'));
+        let found = arguments.find(session).await?;
+        if found.is_empty() {
+            report_none(session.scope(self.selectors.all_namespaces));
+        }
+        Ok(found)
+    }
+
     /// Returns the objects of the manifests, for `--local`.
     fn find_local(&self) -> Result<Vec<ResourceInfo>> {
         if !self.names.words.is_empty() || self.names.files.is_empty() {
@@ -244,6 +260,14 @@ impl ResourceArgs {
             listed.map_err(|error| session.connection_error(error))?;
         }
         Ok(())
+    }
+}
+
+/// Tells the user that a namespace, or the cluster, has no selected object.
+pub(crate) fn report_none(namespace: Option<&str>) {
+    match namespace {
+        Some(namespace) => report!("No resources found in {namespace} namespace."),
+        None => report!("No resources found"),
     }
 }
 

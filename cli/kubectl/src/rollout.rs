@@ -115,7 +115,7 @@ pub async fn run(arguments: &RolloutArgs) -> Result<()> {
     if selection.is_empty() {
         return message("required resource not specified");
     }
-    let found = selection.find(&session).await?;
+    let found = selection.find_or_all(&session).await?;
     let mut errors = Vec::new();
     for object in found {
         if let Err(error) = run_action(&session, &arguments.action, &object, &output).await {

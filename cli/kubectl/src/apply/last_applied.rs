@@ -122,7 +122,7 @@ async fn edit(session: &CliSession, arguments: &EditLastAppliedArgs) -> Result<(
         field_manager: arguments.field_manager.clone(),
         ..WriteParams::default()
     };
-    for found in arguments.resources.find(session).await? {
+    for found in arguments.resources.find_or_all(session).await? {
         let original = last_applied(&found.value)?;
         let text = if is_json { format!("{original:#}\n") } else { yaml::to_string(&original) };
         let text = editor::with_line_endings(text, arguments.windows_line_endings);
