@@ -132,6 +132,11 @@ impl Schedule {
         None
     }
 
+    /// Returns whether there is any due time.
+    pub fn is_ever_due(&self) -> bool {
+        self.next(Timestamp::UNIX_EPOCH, &TimeZone::UTC).is_some()
+    }
+
     /// Returns the due times after `after`, up to and including `until`.
     pub fn times(
         &self,

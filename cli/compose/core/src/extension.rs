@@ -127,6 +127,10 @@ fn schedule(cx: &mut Context<'_>, key: &Key<'_>) -> Option<Schedule> {
     if schedule.node.is_some_and(|node| !schedule.is_set() || node.as_str() == Some("")) {
         cx.refuse(&schedule, "is empty; write one such as @daily, or remove the key");
     }
+    if cron.as_deref().is_some_and(|text| api::cron::Schedule::parse(text).is_ok_and(|it| !it.is_ever_due()))
+    {
+        cx.refuse(&schedule, "is never due; choose a day that its months have");
+    }
     if time_zone.is_some() && !schedule.is_set() {
         cx.refuse(&key.at("timeZone"), "applies only to a schedule; add one, or set the variable TZ");
     }
