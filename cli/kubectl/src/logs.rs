@@ -6,6 +6,7 @@ mod follower;
 pub mod pod_set;
 pub mod search;
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
@@ -238,13 +239,20 @@ impl LogsArgs {
         let since_time = since_time.or_else(|error| message(format!("invalid --since-time: {error}")))?;
         let has_prefix = self.prefix || (pods.pod.is_none() && !pods.is_build);
         let search = Search {
-            pods: Selection { tail: self.tail.and_then(|tail| u64::try_from(tail).ok()), ..pods },
+            pods: Selection { tail: self.tail.and_then(|tail| u64::try_from(tail).ok()), ..pods.clone() },
             containers: Vec::from_iter(self.words.get(1).or(self.container.as_ref()).cloned()),
             since: self.since.map(ago).max(since_time),
             until: self.until,
             pattern: self.grep.clone().unwrap_or_default(),
             follow: self.follow && purpose != Purpose::NoPod,
         };
+
+        // The container may be in a pod that is yet to come.
+        if search.follow
+            && let Some(problem) = self.unknown_container(session, &pods).await?
+        {
+            report!("Warning: {problem}");
+        }
 
         let has_colors = pod_set::allows_color();
         let prefix = |pod: &str, container: &str| {
@@ -254,8 +262,22 @@ impl LogsArgs {
         match (search.print(session, self.timestamps, &prefix).await?, purpose) {
             (None, Purpose::Required) => message(UNSUPPORTED),
             (None, _) | (Some(0), Purpose::NoPod) => Ok(false),
+            (Some(0), _) => self.unknown_container(session, &pods).await?.map_or(Ok(true), message),
             (Some(_), _) => Ok(true),
         }
+    }
+
+    /// Returns a message if a container is requested that none of the existing pods has.
+    async fn unknown_container(&self, session: &CliSession, pods: &Selection) -> Result<Option<String>> {
+        let Some(wanted) = self.words.get(1).or(self.container.as_ref()) else { return Ok(None) };
+        let mut found = pod_lookup::list(session, Some(&session.namespace), pods.list_params()).await?;
+        found.retain(|pod| pods.includes(text_at(pod, "/metadata/name")));
+
+        let names: BTreeSet<&str> =
+            found.iter().flat_map(pod_lookup::containers).map(|(name, _)| name).collect();
+        let is_unknown = !names.is_empty() && !names.contains(wanted.as_str());
+        let known = Vec::from_iter(names).join(", ");
+        Ok(is_unknown.then(|| format!("no pod has the container {wanted}; choose one of: {known}")))
     }
 
     /// Prints the new lines of a changing set of pods.

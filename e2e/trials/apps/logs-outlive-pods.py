@@ -60,6 +60,10 @@ def check(t):
     t.want(marks(done) == MARKS[1:3], f'deleted pod: {done}')
     done = search(app, '--until', '1h')
     t.want(done.code == 0 and not marks(done), f'--until: {done}')
+    done = search(app, '-c', 'wbe')
+    t.want(done.code == 1 and 'choose one of: web' in done.text, f'unknown container: {done}')
+    done = search(app, '-c', 'web', '--until', '2d')
+    t.want(done.code == 0 and not marks(done), f'container without lines: {done}')
 
     # This user may read pods and Apps, but no logs.
     rules = [{'apiGroups': ['', 'orlop.dev'], 'resources': ['pods', 'apps'], 'verbs': ['get', 'list', 'watch']}]

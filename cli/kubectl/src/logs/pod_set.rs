@@ -138,9 +138,7 @@ async fn watch_pods(
     selection: &Selection,
     events: mpsc::Sender<PodEvent>,
 ) -> Result<()> {
-    let params = ListParams::all().labels(selection.labels.as_str());
-    let field_selector = selection.pod.as_ref().map(|name| format!("metadata.name={name}"));
-    let params = ListParams { field_selector, ..params };
+    let params = selection.list_params();
     // A server that is unreachable from the start is an error.
     let first = list(session, &params, &events).await;
     let mut version = Some(first.map_err(|error| session.connection_error(error.into()))?);
@@ -266,6 +264,12 @@ impl Selection {
         }
         let labels = pod_lookup::required_selector(object)?;
         Ok(Self { labels, job: (kind == "Job").then_some(target), ..Self::default() })
+    }
+
+    /// Returns the parameters of a request for the pods.
+    pub(super) fn list_params(&self) -> ListParams {
+        let field_selector = self.pod.as_ref().map(|name| format!("metadata.name={name}"));
+        ListParams { field_selector, ..ListParams::all().labels(self.labels.as_str()) }
     }
 
     /// Whether a pod with matching labels is selected. The pods of a CronJob are named `CRONJOB-MINUTES-SUFFIX`, and a
