@@ -32,14 +32,14 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     }
 }
 
-/// Returns the class of a pod; null if it names none, or an implicit one. Rejects a pod whose class does not exist.
+/// Returns the class of a pod; null if it names none. Rejects a pod whose class does not exist.
 fn class_of(admission: &Admission<'_>, pod: &Value) -> PlanResult<Value> {
     let name = pod["spec"]["runtimeClassName"].as_str().unwrap_or_default();
     if name.is_empty() {
         return Ok(Value::Null);
     }
     let class = admission.stored(kinds::RUNTIME_CLASS, name).and_then(|class| object::parse(&class));
-    let class = class.or(is_implicit_class(name).then_some(Value::Null));
+    let class = class.or_else(|| is_implicit_class(name).then(|| serde_json::json!({"handler": name})));
     class.ok_or_else(|| admission.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found")))
 }
 
