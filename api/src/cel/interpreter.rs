@@ -273,77 +273,33 @@ impl<'a> Evaluator<'_, 'a> {
             CelValue::Map(map) => map.keys().iter().map(|key| (None, key.value())).collect(),
             _ => return Err(EvalError::NoOverload),
         };
-        match comprehension.kind {
-            ComprehensionKind::All | ComprehensionKind::Exists => self.logic(
-                comprehension.kind == ComprehensionKind::Exists,
-                entries.into_iter(),
-                |evaluator, (key, item)| {
-                    evaluator
-                        .with_item(comprehension, key, item, |evaluator| evaluator.value(&comprehension.body))
-                },
-            ),
-            ComprehensionKind::ExistsOne => {
-                let mut count = 0;
-                for (key, item) in entries {
-                    count += usize::from(self.with_item(comprehension, key, item, |evaluator| {
-                        evaluator.condition(&comprehension.body)
-                    })?);
-                }
-                Ok(CelValue::Bool(count == 1))
-            }
-            ComprehensionKind::Filter => {
-                let mut values = Vec::new();
-                for (key, item) in entries {
-                    if self.with_item(comprehension, key, item.clone(), |evaluator| {
-                        evaluator.condition(&comprehension.body)
-                    })? {
-                        values.push(item);
-                    }
-                }
-                Ok(CelValue::list(values))
-            }
-            ComprehensionKind::SortBy => {
-                self.add_cost(sort_cost(range.size()))?;
-                let with_key = |(_, item): (_, CelValue<'a>)| {
-                    let key = |evaluator: &mut Self| evaluator.value(&comprehension.body);
-                    Ok((self.with_item(comprehension, None, item.clone(), key)?, item))
-                };
-                sort_by_keys(entries.into_iter().map(with_key).collect::<Result<_, EvalError>>()?)
-            }
-            ComprehensionKind::Map => {
-                let mut values = Vec::new();
-                for (key, item) in entries {
-                    values.extend(self.with_item(comprehension, key, item, |evaluator| {
-                        evaluator.filter_and_transform(comprehension)
-                    })?);
-                }
-                Ok(CelValue::list(values))
-            }
-            ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => {
-                self.transform(comprehension, entries)
-            }
-        }
-    }
 
-    fn transform(
-        &mut self,
-        comprehension: &CheckedComprehension,
-        entries: Vec<(Option<CelValue<'a>>, CelValue<'a>)>,
-    ) -> EvalResult<'a> {
+        let kind = comprehension.kind;
+        if matches!(kind, ComprehensionKind::All | ComprehensionKind::Exists) {
+            return self.logic(kind == ComprehensionKind::Exists, entries.into_iter(), |evaluator, entry| {
+                evaluator.iteration(comprehension, entry.0, entry.1)?.ok_or(EvalError::NoOverload)
+            });
+        }
+        if kind == ComprehensionKind::SortBy {
+            self.add_cost(sort_cost(range.size()))?;
+        }
+
+        let mut values = Vec::new();
+        let mut with_sort_keys = Vec::new();
         let mut map = BTreeMap::new();
         for (key, item) in entries {
-            let name = key.as_ref().and_then(CelKey::from_value).ok_or(EvalError::NoOverload)?;
-            let Some(value) = self.with_item(comprehension, key, item, |evaluator| {
-                evaluator.filter_and_transform(comprehension)
-            })?
-            else {
-                continue;
-            };
-            match value {
-                value if comprehension.kind == ComprehensionKind::TransformMap => {
-                    insert(&mut map, name, value)?
+            let Some(result) = self.iteration(comprehension, key.clone(), item.clone())? else { continue };
+            match (kind, result) {
+                (ComprehensionKind::ExistsOne | ComprehensionKind::Filter, CelValue::Bool(is_match)) => {
+                    values.extend(is_match.then_some(item));
                 }
-                CelValue::Map(entry) => {
+                (ComprehensionKind::Map, value) => values.push(value),
+                (ComprehensionKind::SortBy, sort_key) => with_sort_keys.push((sort_key, item)),
+                (ComprehensionKind::TransformMap, value) => {
+                    let key = key.as_ref().and_then(CelKey::from_value).ok_or(EvalError::NoOverload)?;
+                    insert(&mut map, key, value)?;
+                }
+                (ComprehensionKind::TransformMapEntry, CelValue::Map(entry)) => {
                     for key in entry.keys() {
                         let value = entry.get(&key).ok_or(EvalError::NoOverload)?;
                         insert(&mut map, key, value)?;
@@ -352,41 +308,35 @@ impl<'a> Evaluator<'_, 'a> {
                 _ => return Err(EvalError::NoOverload),
             }
         }
-        Ok(CelValue::map(map))
+
+        match kind {
+            ComprehensionKind::ExistsOne => Ok(CelValue::Bool(values.len() == 1)),
+            ComprehensionKind::SortBy => sort_by_keys(with_sort_keys),
+            ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => Ok(CelValue::map(map)),
+            _ => Ok(CelValue::list(values)),
+        }
     }
 
-    /// Calls `evaluate` with the variables of one iteration.
-    fn with_item<T>(
+    /// Evaluates the body with the variables of one iteration. `None` if the filter rejects the element.
+    fn iteration(
         &mut self,
         comprehension: &CheckedComprehension,
         key: Option<CelValue<'a>>,
         item: CelValue<'a>,
-        evaluate: impl FnOnce(&mut Self) -> Result<T, EvalError>,
-    ) -> Result<T, EvalError> {
+    ) -> Result<Option<CelValue<'a>>, EvalError> {
         self.add_cost(iteration_cost(comprehension.kind))?;
         let outer = self.locals.len();
         self.locals.extend(key);
         self.locals.push(item);
-        let result = evaluate(self);
+
+        let result = match comprehension.filter.as_ref().map(|filter| self.value(filter)) {
+            None | Some(Ok(CelValue::Bool(true))) => self.value(&comprehension.body).map(Some),
+            Some(Ok(CelValue::Bool(false))) => Ok(None),
+            Some(Ok(_)) => Err(EvalError::NoOverload),
+            Some(Err(error)) => Err(error),
+        };
         self.locals.truncate(outer);
         result
-    }
-
-    fn filter_and_transform(
-        &mut self,
-        comprehension: &CheckedComprehension,
-    ) -> Result<Option<CelValue<'a>>, EvalError> {
-        match &comprehension.filter {
-            Some(filter) if !self.condition(filter)? => Ok(None),
-            _ => self.value(&comprehension.body).map(Some),
-        }
-    }
-
-    fn condition(&mut self, expr: &CheckedExpr) -> Result<bool, EvalError> {
-        match self.value(expr)? {
-            CelValue::Bool(flag) => Ok(flag),
-            _ => Err(EvalError::NoOverload),
-        }
     }
 }
 
