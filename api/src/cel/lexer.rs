@@ -191,22 +191,15 @@ fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, String> {
             continue;
         }
         let escape = chars.next().ok_or(INVALID_ESCAPE)?;
-        let simple = match escape {
+        let code = match escape {
             'a' => Some(7),
             'b' => Some(8),
             'f' => Some(12),
-            'n' => Some(b'\n'),
-            'r' => Some(b'\r'),
-            't' => Some(b'\t'),
+            'n' => Some(u32::from(b'\n')),
+            'r' => Some(u32::from(b'\r')),
+            't' => Some(u32::from(b'\t')),
             'v' => Some(11),
-            '\\' | '\'' | '"' | '`' | '?' => Some(escape as u8),
-            _ => None,
-        };
-        if let Some(byte) = simple {
-            out.push(byte);
-            continue;
-        }
-        let code = match escape {
+            '\\' | '\'' | '"' | '`' | '?' => Some(u32::from(escape)),
             'x' | 'X' => digits(&mut chars, 2, 16, 0),
             'u' if !bytes => digits(&mut chars, 4, 16, 0),
             'U' if !bytes => digits(&mut chars, 8, 16, 0),

@@ -197,7 +197,7 @@ impl Parser {
                 let name = self.name(true)?;
                 let open = self.at();
                 expr = if !optional && self.accept("(") {
-                    let arguments = self.arguments(")")?;
+                    let arguments = self.items(")", Parser::expression)?;
                     self.call(open, name, Some(expr), arguments)?
                 } else {
                     let access = if optional { Access::Optional } else { Access::Value };
@@ -243,7 +243,7 @@ impl Parser {
                 let open = self.at();
                 match self.accept("(") {
                     true => {
-                        let arguments = self.arguments(")")?;
+                        let arguments = self.items(")", Parser::expression)?;
                         self.call(open, name, None, arguments)
                     }
                     false => self.new_expr(at, ExprKind::Ident(name)),
@@ -311,10 +311,6 @@ impl Parser {
     fn item(&mut self) -> Result<LiteralItem, Issue> {
         let optional = self.accept("?");
         Ok(LiteralItem { optional, value: self.expression()? })
-    }
-
-    fn arguments(&mut self, closing: &str) -> Result<Vec<Expr>, Issue> {
-        self.items(closing, Parser::expression)
     }
 
     fn struct_literal(&mut self, at: usize, name: Arc<str>) -> Parsed {

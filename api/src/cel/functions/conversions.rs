@@ -50,12 +50,9 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
         let error = || EvalError::Other(format!("invalid timestamp: {text:?}"));
         timestamp(text).map(CelValue::Timestamp).ok_or_else(error)
     }),
-    ("timestamp(int) timestamp", ONE, |a| match a[0] {
-        CelValue::Int(seconds) => {
-            let time = Timestamp::from_second(seconds);
-            time.map(CelValue::Timestamp).map_err(|_| EvalError::Other("timestamp overflow".into()))
-        }
-        _ => Err(EvalError::NoOverload),
+    ("timestamp(int) timestamp", ONE, |a| {
+        let time = Timestamp::from_second(super::int(&a[0])?);
+        time.map(CelValue::Timestamp).map_err(|_| EvalError::Other("timestamp overflow".into()))
     }),
     ("duration(duration) duration", ONE, |a| Ok(a[0].clone())),
     ("duration(string) duration", ONE, |a| {
@@ -63,9 +60,8 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
         let error = || EvalError::Other(format!("time: invalid duration {text:?}"));
         units_core::parse_signed_duration(text).map(CelValue::Duration).ok_or_else(error)
     }),
-    ("duration(int) duration", ONE, |a| match a[0] {
-        CelValue::Int(nanoseconds) => Ok(CelValue::Duration(SignedDuration::from_nanos(nanoseconds))),
-        _ => Err(EvalError::NoOverload),
+    ("duration(int) duration", ONE, |a| {
+        Ok(CelValue::Duration(SignedDuration::from_nanos(super::int(&a[0])?)))
     }),
 ];
 

@@ -80,10 +80,8 @@ fn contains(a: &CelList<'_>, b: &CelList<'_>) -> bool {
 fn is_sorted<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
     let items: Vec<CelValue<'_>> = list(&a[0])?.iter().collect();
     for pair in items.windows(2) {
-        match pair[0].compare(&pair[1]) {
-            Some(Ordering::Greater) => return Ok(CelValue::Bool(false)),
-            Some(_) => {}
-            None => return Err(EvalError::NoOverload),
+        if pair[0].compare(&pair[1]).ok_or(EvalError::NoOverload)?.is_gt() {
+            return Ok(CelValue::Bool(false));
         }
     }
     Ok(CelValue::Bool(true))
@@ -95,10 +93,8 @@ fn extreme<'a>(a: &[CelValue<'a>], name: &str, wanted: Ordering) -> EvalResult<'
         return EvalError::other(format!("{name} called on empty list"));
     };
     for item in items {
-        match item.compare(&best) {
-            Some(order) if order == wanted => best = item,
-            Some(_) => {}
-            None => return Err(EvalError::NoOverload),
+        if item.compare(&best).ok_or(EvalError::NoOverload)? == wanted {
+            best = item;
         }
     }
     Ok(best)

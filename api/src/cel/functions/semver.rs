@@ -84,26 +84,14 @@ impl Semver {
         if text.is_empty() {
             return EvalError::other("Version string empty");
         }
-        let (rest, build) = match text.split_once('+') {
-            Some((rest, build)) => (rest, Some(build)),
-            None => (text, None),
-        };
-        let (core, prerelease) = match rest.split_once('-') {
-            Some((core, prerelease)) => (core, Some(prerelease)),
-            None => (rest, None),
-        };
+        let (rest, build) = split_suffix(text, '+');
+        let (core, prerelease) = split_suffix(rest, '-');
         let parts: Vec<&str> = core.split('.').collect();
         let [major, minor, patch] = parts[..] else {
             return EvalError::other("No Major.Minor.Patch elements found");
         };
         let numbers = [number(major, "major")?, number(minor, "minor")?, number(patch, "patch")?];
-        let prerelease: Vec<Box<str>> =
-            prerelease.into_iter().flat_map(|text| text.split('.')).map(Into::into).collect();
-        let identifiers = prerelease
-            .iter()
-            .map(|identifier| &**identifier)
-            .chain(build.into_iter().flat_map(|text| text.split('.')));
-        for identifier in identifiers {
+        for identifier in prerelease.iter().chain(&build) {
             let is_valid = |ch: char| ch.is_ascii_alphanumeric() || ch == '-';
             if identifier.is_empty() || !identifier.chars().all(is_valid) {
                 return EvalError::other(format!("Invalid character(s) found in prerelease {identifier:?}"));
@@ -118,7 +106,7 @@ impl Semver {
                 "Numeric PreRelease version must not contain leading zeroes {identifier:?}"
             ));
         }
-        Ok(Semver { text: text.into(), numbers, prerelease })
+        Ok(Semver { text: text.into(), numbers, prerelease: prerelease.into_iter().map(Box::from).collect() })
     }
 
     /// Compares two versions by precedence; build metadata does not count.
@@ -142,4 +130,10 @@ fn number(text: &str, part: &'static str) -> Result<u64, EvalError> {
         return EvalError::other(format!("{part} number must not contain leading zeroes {text:?}"));
     }
     text.parse().map_err(|_| EvalError::Other(format!("{part} number {text:?} is too large")))
+}
+
+/// Splits off the dot-separated identifiers after a separator.
+fn split_suffix(text: &str, separator: char) -> (&str, Vec<&str>) {
+    text.split_once(separator)
+        .map_or((text, Vec::new()), |(rest, suffix)| (rest, suffix.split('.').collect()))
 }
