@@ -60,16 +60,10 @@ fn merge_value(document: &mut Value, patch: &Value) {
     }
     let Value::Object(map) = document else { return };
     for (name, value) in patch {
-        match (value, map.get_mut(name)) {
-            (Value::Null, _) => {
-                map.remove(name);
-            }
-            (value, Some(current)) => merge_value(current, value),
-            (value, None) => {
-                let mut new = Value::Null;
-                merge_value(&mut new, value);
-                map.insert(name.clone(), new);
-            }
+        if value.is_null() {
+            map.remove(name);
+        } else {
+            merge_value(map.entry(name.as_str()).or_insert(Value::Null), value);
         }
     }
 }

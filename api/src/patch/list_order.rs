@@ -49,19 +49,16 @@ pub(super) fn enforce(
     }
     patched.sort_by_key(|(position, _)| *position);
     server_only.sort_by_key(|positioned| positioned.server_position);
+
     let mut ordered = Vec::with_capacity(patched.len() + server_only.len());
-    let mut patched = patched.into_iter().map(|(_, positioned)| positioned).peekable();
     let mut server_only = server_only.into_iter().peekable();
-    loop {
-        let server_only_first = match (server_only.peek(), patched.peek()) {
-            (None, None) => return ordered,
-            (Some(_), None) => true,
-            (None, Some(_)) => false,
-            (Some(left), Some(right)) => {
-                left.server_position.zip(right.server_position).is_some_and(|(left, right)| left < right)
-            }
+    for (_, PositionedItem { item, server_position }) in patched {
+        let was_before = |other: &PositionedItem| {
+            other.server_position.is_some() && other.server_position < server_position
         };
-        let next = if server_only_first { server_only.next() } else { patched.next() };
-        ordered.extend(next.map(|positioned| positioned.item));
+        ordered.extend(std::iter::from_fn(|| server_only.next_if(was_before)).map(|other| other.item));
+        ordered.push(item);
     }
+    ordered.extend(server_only.map(|other| other.item));
+    ordered
 }
