@@ -267,6 +267,16 @@ impl Kind {
     pub const CUSTOM: Kind =
         Kind { requires_resource_version: true, allows_unqualified_finalizers: true, ..Kind::NAMESPACED };
 
+    /// Returns a cluster-scoped kind in the category `api-extensions`, whose objects extend the API server.
+    pub(crate) const fn api_extension(names: Names) -> Kind {
+        Kind {
+            names: Names { categories: &["api-extensions"], ..names },
+            allows_unqualified_finalizers: true,
+            requires_resource_version: true,
+            ..Kind::CLUSTER
+        }
+    }
+
     /// Whether both are the same kind.
     pub fn is(&self, other: &Kind) -> bool {
         (self.names.kind, self.names.group) == (other.names.kind, other.names.group)

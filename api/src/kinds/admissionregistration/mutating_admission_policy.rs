@@ -5,16 +5,14 @@ use crate::admission_policy;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        categories: &["api-extensions"],
-        ..Names::new("admissionregistration.k8s.io", "MutatingAdmissionPolicy", "mutatingadmissionpolicies")
-    },
-    allows_unqualified_finalizers: true,
-    requires_resource_version: true,
     set_defaults: policies::set_policy_defaults,
     validate,
     columns,
-    ..Kind::CLUSTER
+    ..Kind::api_extension(Names::new(
+        "admissionregistration.k8s.io",
+        "MutatingAdmissionPolicy",
+        "mutatingadmissionpolicies",
+    ))
 };
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {

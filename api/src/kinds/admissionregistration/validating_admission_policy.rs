@@ -6,21 +6,15 @@ use crate::admission_policy;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        categories: &["api-extensions"],
-        ..Names::new(
-            "admissionregistration.k8s.io",
-            "ValidatingAdmissionPolicy",
-            "validatingadmissionpolicies",
-        )
-    },
-    allows_unqualified_finalizers: true,
-    requires_resource_version: true,
     subresources: &[STATUS_ONLY],
     set_defaults: policies::set_policy_defaults,
     validate,
     columns,
-    ..Kind::CLUSTER
+    ..Kind::api_extension(Names::new(
+        "admissionregistration.k8s.io",
+        "ValidatingAdmissionPolicy",
+        "validatingadmissionpolicies",
+    ))
 };
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {

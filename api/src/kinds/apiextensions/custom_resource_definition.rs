@@ -7,13 +7,6 @@ use crate::checks::structural_schema;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        short: &["crd", "crds"],
-        categories: &["api-extensions"],
-        ..Names::new("apiextensions.k8s.io", "CustomResourceDefinition", "customresourcedefinitions")
-    },
-    allows_unqualified_finalizers: true,
-    requires_resource_version: true,
     subresources: &[STATUS],
     set_defaults,
     prepare_for_create: |definition, _| add_stored_versions(definition),
@@ -23,7 +16,10 @@ pub const KIND: Kind = Kind {
     validate_update,
     allocation: Some(Allocation::CustomResourceNames),
     deletion: Deletion::CustomObjects,
-    ..Kind::CLUSTER
+    ..Kind::api_extension(Names {
+        short: &["crd", "crds"],
+        ..Names::new("apiextensions.k8s.io", "CustomResourceDefinition", "customresourcedefinitions")
+    })
 };
 
 fn set_defaults(map: &mut JsonObject) {

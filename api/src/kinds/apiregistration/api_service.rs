@@ -4,12 +4,6 @@ use crate::component::condition;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
-    names: Names {
-        categories: &["api-extensions"],
-        ..Names::new("apiregistration.k8s.io", "APIService", "apiservices")
-    },
-    allows_unqualified_finalizers: true,
-    requires_resource_version: true,
     subresources: &[STATUS],
     set_defaults,
     prepare_for_create,
@@ -17,7 +11,7 @@ pub const KIND: Kind = Kind {
     validate,
     generation: Generation::Absent,
     columns,
-    ..Kind::CLUSTER
+    ..Kind::api_extension(Names::new("apiregistration.k8s.io", "APIService", "apiservices"))
 };
 
 fn prepare_for_create(service: &mut JsonObject, context: &CreateContext<'_>) {
