@@ -51,6 +51,11 @@ impl Column {
         vec![Column::name(object), Column { name: "Created At", kind: "date", priority: 0, cell }]
     }
 
+    /// Returns the columns of a kind that shows only this one between name and age.
+    pub(crate) fn between_name_and_age(self, object: &Value, now: Timestamp) -> Vec<Column> {
+        vec![Column::name(object), self, Column::age(object, now)]
+    }
+
     pub(crate) fn name_and_age(object: &Value, now: Timestamp) -> Vec<Column> {
         vec![Column::name(object), Column::age(object, now)]
     }

@@ -98,9 +98,8 @@ fn check_ephemeral(container: Field<'_, '_>, targets: &BTreeSet<&str>, errors: &
         }
     }
     for mount in container.get("volumeMounts").items() {
-        for field in ["subPath", "subPathExpr"].iter().filter_map(|name| mount.find(name)) {
-            errors.forbidden(&field, DETAIL);
-        }
+        mount.get("subPath").forbid(DETAIL, errors);
+        mount.get("subPathExpr").forbid(DETAIL, errors);
     }
 }
 

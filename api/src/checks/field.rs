@@ -106,6 +106,13 @@ impl<'v, 'p> Field<'v, 'p> {
         errors.add(FieldError::new(ErrorKind::NotFound, self.to_string(), self.text(), detail));
     }
 
+    /// Checks that the field does not exist.
+    pub fn forbid(&self, detail: impl Into<String>, errors: &mut ErrorList) {
+        if !self.value.is_null() {
+            errors.forbidden(self, detail);
+        }
+    }
+
     /// Checks that the value is not empty, and returns the result.
     pub fn require(&self, errors: &mut ErrorList) -> bool {
         self.require_with("", errors)

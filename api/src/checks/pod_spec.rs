@@ -26,9 +26,9 @@ pub fn check_pod(pod: &Value, errors: &mut ErrorList) {
     check_spec(spec, metadata.value, errors);
     for volume in spec.get("volumes").items().filter(|_| !spec.has("serviceAccountName")) {
         for source in volume.get("projected").get("sources").items() {
-            if let Some(token) = source.find("serviceAccountToken") {
-                errors.forbidden(&token, "must not be specified when serviceAccountName is not set");
-            }
+            source
+                .get("serviceAccountToken")
+                .forbid("must not be specified when serviceAccountName is not set", errors);
         }
     }
     spec.each_container(|container| {
@@ -51,9 +51,7 @@ pub fn check_template(template: &Value, path: &FieldPath<'_>, errors: &mut Error
     pod_annotations::check(annotations, spec, errors);
     check_spec(spec, &Value::Null, errors);
     pod_annotations::check_profiles_match(template, errors);
-    if let Some(containers) = spec.find("ephemeralContainers") {
-        errors.forbidden(&containers, "ephemeral containers not allowed in pod template");
-    }
+    spec.get("ephemeralContainers").forbid("ephemeral containers not allowed in pod template", errors);
 }
 
 /// Checks a spec. `metadata` is that of the pod, and null for a template.
@@ -157,9 +155,7 @@ fn check_host_namespaces(spec: Field<'_, '_>, errors: &mut ErrorList) {
         }
     }
     spec.each_container(|container| {
-        if let Some(devices) = container.find("volumeDevices") {
-            errors.forbidden(&devices, detail);
-        }
+        container.get("volumeDevices").forbid(detail, errors);
     });
 }
 

@@ -97,9 +97,7 @@ fn check_forbidden(schema: Field<'_, '_>, errors: &mut ErrorList) {
         errors.forbidden(&schema.field("uniqueItems"), detail);
     }
     for name in ["definitions", "dependencies", "patternProperties", "additionalItems", "id"] {
-        if schema.has(name) {
-            errors.forbidden(&schema.field(name), format!("{name} is not supported"));
-        }
+        schema.get(name).forbid(format!("{name} is not supported"), errors);
     }
     let additional = schema.get("additionalProperties");
     if schema.value["additionalProperties"] == false {

@@ -20,11 +20,7 @@ pub fn set_defaults(map: &mut JsonObject, mutating: bool) {
 }
 
 pub fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    vec![
-        Column::name(object),
-        Column::number("Webhooks", items(&object["webhooks"]).len().into()),
-        Column::age(object, now),
-    ]
+    Column::number("Webhooks", items(&object["webhooks"]).len().into()).between_name_and_age(object, now)
 }
 
 pub fn validate(object: &Value, errors: &mut ErrorList) {

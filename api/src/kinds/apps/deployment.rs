@@ -86,9 +86,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     strategy.get("type").require_one_of(&["Recreate", "RollingUpdate"], errors);
     let rolling = strategy.get("rollingUpdate");
     match strategy.text_of("type") {
-        "Recreate" if !rolling.value.is_null() => {
-            errors.forbidden(&rolling, "may not be specified when strategy `type` is 'Recreate'");
-        }
+        "Recreate" => rolling.forbid("may not be specified when strategy `type` is 'Recreate'", errors),
         "RollingUpdate" => check_rolling(rolling, false, errors),
         _ => {}
     }

@@ -23,9 +23,7 @@ pub fn check_template(spec: Field<'_, '_>, errors: &mut ErrorList) {
     pod_spec::check_template(template.value, &template, errors);
     let pod = template.get("spec");
     pod.get("restartPolicy").one_of(&["Always"], errors);
-    if let Some(deadline) = pod.find("activeDeadlineSeconds") {
-        errors.forbidden(&deadline, "activeDeadlineSeconds in ReplicaSet is not Supported");
-    }
+    pod.get("activeDeadlineSeconds").forbid("activeDeadlineSeconds in ReplicaSet is not Supported", errors);
 }
 
 pub fn check_rolling(rolling: Field<'_, '_>, is_daemon_set: bool, errors: &mut ErrorList) {

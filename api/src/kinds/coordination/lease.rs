@@ -15,11 +15,7 @@ pub const KIND: Kind = Kind {
 };
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    vec![
-        Column::name(object),
-        Column::text("Holder", text(&object["spec"]["holderIdentity"]).into()),
-        Column::age(object, now),
-    ]
+    Column::text("Holder", text(&object["spec"]["holderIdentity"]).into()).between_name_and_age(object, now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -16,7 +16,7 @@ pub const KIND: Kind = Kind {
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let count = key_count(&object["data"]) + key_count(&object["binaryData"]);
-    vec![Column::name(object), Column::number("Data", count.into()), Column::age(object, now)]
+    Column::number("Data", count.into()).between_name_and_age(object, now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

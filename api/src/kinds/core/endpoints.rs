@@ -31,11 +31,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
             all.extend(ports.iter().map(|port| format!("{host}:{}", port["port"])));
         }
     }
-    vec![
-        Column::name(object),
-        Column::text("Endpoints", cell::shortened(&all, "<none>")),
-        Column::age(object, now),
-    ]
+    Column::text("Endpoints", cell::shortened(&all, "<none>")).between_name_and_age(object, now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

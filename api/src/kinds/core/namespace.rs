@@ -76,11 +76,7 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    vec![
-        Column::name(object),
-        Column::text("Status", text(&object["status"]["phase"]).into()),
-        Column::age(object, now),
-    ]
+    Column::text("Status", text(&object["status"]["phase"]).into()).between_name_and_age(object, now)
 }
 
 #[cfg(test)]

@@ -97,9 +97,7 @@ fn host_port(port: &mut JsonObject) {
 fn validate_create(pod: &Value, errors: &mut ErrorList) {
     let pod = Field::root(pod);
     let spec = pod.get("spec");
-    if let Some(containers) = spec.find("ephemeralContainers") {
-        errors.forbidden(&containers, "cannot be set on create");
-    }
+    spec.get("ephemeralContainers").forbid("cannot be set on create", errors);
     if spec.has("nodeName") && spec.has("schedulingGates") {
         errors
             .forbidden(&spec.field("nodeName"), "cannot be set until all schedulingGates have been cleared");

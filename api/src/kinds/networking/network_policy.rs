@@ -29,11 +29,8 @@ fn set_defaults(map: &mut JsonObject) {
 }
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    vec![
-        Column::name(object),
-        Column::text("Pod-Selector", cell::selector(&object["spec"]["podSelector"])),
-        Column::age(object, now),
-    ]
+    Column::text("Pod-Selector", cell::selector(&object["spec"]["podSelector"]))
+        .between_name_and_age(object, now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

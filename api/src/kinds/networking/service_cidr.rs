@@ -15,7 +15,7 @@ pub const KIND: Kind = Kind {
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
     let cidrs = cell::joined(items(&object["spec"]["cidrs"]).iter().map(text));
-    vec![Column::name(object), Column::text("CIDRs", cidrs.into()), Column::age(object, now)]
+    Column::text("CIDRs", cidrs.into()).between_name_and_age(object, now)
 }
 
 /// Requires the canonical form (KEP-4858). Stored ranges are immutable, and need not have it.

@@ -50,11 +50,7 @@ fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
         let reserved = !items(&status["reservedFor"]).is_empty();
         states.extend(reserved.then_some("reserved"));
     }
-    vec![
-        Column::name(object),
-        Column::text("State", cell::joined(states.into_iter()).into()),
-        Column::age(object, now),
-    ]
+    Column::text("State", cell::joined(states.into_iter()).into()).between_name_and_age(object, now)
 }
 
 /// Adds the most devices of each class that the claim can get.

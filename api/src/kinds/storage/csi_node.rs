@@ -18,11 +18,8 @@ pub const KIND: Kind = Kind {
 };
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    vec![
-        Column::name(object),
-        Column::number("Drivers", items(&object["spec"]["drivers"]).len().into()),
-        Column::age(object, now),
-    ]
+    Column::number("Drivers", items(&object["spec"]["drivers"]).len().into())
+        .between_name_and_age(object, now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -16,11 +16,7 @@ pub const KIND: Kind = Kind {
 };
 
 fn columns(object: &Value, now: Timestamp) -> Vec<Column> {
-    vec![
-        Column::name(object),
-        Column::text("DriverName", text(&object["driverName"]).into()),
-        Column::age(object, now),
-    ]
+    Column::text("DriverName", text(&object["driverName"]).into()).between_name_and_age(object, now)
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
