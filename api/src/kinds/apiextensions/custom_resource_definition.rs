@@ -162,13 +162,9 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 
 /// Adds the storage version of a CRD to `status.storedVersions`.
 fn add_stored_versions(map: &mut JsonObject) {
-    let versions = map.get("spec").and_then(|spec| spec.get("versions")).and_then(Value::as_array);
-    let stored: Vec<Value> = versions
-        .into_iter()
-        .flatten()
-        .filter(|version| version["storage"] == true)
-        .map(|version| version["name"].clone())
-        .collect();
+    let versions = map.get("spec").map(|spec| items(&spec["versions"])).unwrap_or_default();
+    let storage_versions = versions.iter().filter(|version| version["storage"] == true);
+    let stored: Vec<Value> = storage_versions.map(|version| version["name"].clone()).collect();
     let stored_versions = object_in(map, "status").entry("storedVersions").or_insert_with(|| json!([]));
     if let Value::Array(stored_versions) = stored_versions {
         for name in stored {

@@ -1,6 +1,6 @@
 //! DaemonSet: runs one pod on each node.
 
-use super::workload::{check_rolling, check_selector, check_template};
+use super::workload::{check_rolling, check_selector, check_template, set_default_strategy};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -38,15 +38,7 @@ fn prepare_for_update(daemon_set: &mut JsonObject, before: &JsonObject) {
 fn set_defaults(map: &mut JsonObject) {
     let Some(spec) = child(map, "spec") else { return };
     set_default(spec, "revisionHistoryLimit", 10);
-    if let Some(strategy) = child(spec, "updateStrategy") {
-        set_default(strategy, "type", "RollingUpdate");
-        if text_in(strategy, "type") == "RollingUpdate"
-            && let Some(rolling) = child(strategy, "rollingUpdate")
-        {
-            set_default(rolling, "maxUnavailable", 1);
-            set_default(rolling, "maxSurge", 0);
-        }
-    }
+    set_default_strategy(spec, "updateStrategy", json!(1), json!(0));
     pod_defaults::template(spec);
 }
 

@@ -1,6 +1,6 @@
 //! Deployment: updates the pods of an application without interruption.
 
-use super::workload::{check_rolling, check_selector, check_template};
+use super::workload::{check_rolling, check_selector, check_template, set_default_strategy};
 use crate::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use crate::kinds::prelude::*;
 
@@ -28,15 +28,7 @@ fn set_defaults(map: &mut JsonObject) {
     set_default(spec, "replicas", 1);
     set_default(spec, "revisionHistoryLimit", 10);
     set_default(spec, "progressDeadlineSeconds", 600);
-    if let Some(strategy) = child(spec, "strategy") {
-        set_default(strategy, "type", "RollingUpdate");
-        if text_in(strategy, "type") == "RollingUpdate"
-            && let Some(rolling) = child(strategy, "rollingUpdate")
-        {
-            set_default(rolling, "maxUnavailable", "25%");
-            set_default(rolling, "maxSurge", "25%");
-        }
-    }
+    set_default_strategy(spec, "strategy", json!("25%"), json!("25%"));
     pod_defaults::template(spec);
 }
 

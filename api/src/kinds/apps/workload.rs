@@ -44,3 +44,15 @@ pub fn check_rolling(rolling: Field<'_, '_>, is_daemon_set: bool, errors: &mut E
 pub fn is_zero(amount: Field<'_, '_>) -> bool {
     *amount.value == 0 || amount.text() == "0%"
 }
+
+/// Defaults the strategy in a field to a rolling update with these limits.
+pub fn set_default_strategy(spec: &mut JsonObject, field: &str, max_unavailable: Value, max_surge: Value) {
+    let Some(strategy) = child(spec, field) else { return };
+    set_default(strategy, "type", "RollingUpdate");
+    if text_in(strategy, "type") == "RollingUpdate"
+        && let Some(rolling) = child(strategy, "rollingUpdate")
+    {
+        set_default(rolling, "maxUnavailable", max_unavailable);
+        set_default(rolling, "maxSurge", max_surge);
+    }
+}

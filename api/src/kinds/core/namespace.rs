@@ -49,12 +49,8 @@ fn prepare_for_create(namespace: &mut JsonObject, _: &CreateContext<'_>) {
 }
 
 fn copy_finalizers(namespace: &mut JsonObject, from: &JsonObject) {
-    let finalizers = from.get("spec").and_then(|spec| spec.get("finalizers")).cloned();
-    let spec = object_in(namespace, "spec");
-    match finalizers {
-        Some(finalizers) => spec.insert("finalizers".to_owned(), finalizers),
-        None => spec.remove("finalizers"),
-    };
+    let spec = from.get("spec").and_then(Value::as_object).cloned().unwrap_or_default();
+    restore_field(object_in(namespace, "spec"), &spec, "finalizers");
 }
 
 fn restore_except_finalizers(new: &mut Value, old: &Value, _: &str) {

@@ -125,12 +125,9 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
             container["image"] = before["image"].clone();
         }
     }
-    for field in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
-        match old["spec"].get(field) {
-            Some(before) => comparable[field] = before.clone(),
-            None => {
-                comparable.as_object_mut().and_then(|spec| spec.remove(field));
-            }
+    if let (Value::Object(comparable), Value::Object(before)) = (&mut comparable, &old["spec"]) {
+        for field in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
+            restore_field(comparable, before, field);
         }
     }
     if is_set(&old["spec"]["schedulingGates"]) {

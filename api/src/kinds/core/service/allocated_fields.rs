@@ -103,15 +103,12 @@ fn remove_unused(new: &mut JsonObject, old: &JsonObject) {
         }
     }
     if needs_node_port(old) && !needs_node_port(new) {
-        let old_node_ports: Vec<i64> =
-            old.get("ports").and_then(Value::as_array).into_iter().flatten().map(node_port).collect();
-        if let Some(Value::Array(ports)) = new.get_mut("ports") {
-            for port in ports.iter_mut().filter(|port| old_node_ports.contains(&node_port(port))) {
-                if let Value::Object(port) = port {
-                    port.remove("nodePort");
-                }
+        let old_node_ports: Vec<i64> = old.get("ports").into_iter().flat_map(items).map(node_port).collect();
+        each(new, "ports", |port| {
+            if old_node_ports.contains(&port.get("nodePort").map_or(0, crate::json::fields::number)) {
+                port.remove("nodePort");
             }
-        }
+        });
         if text_in(new, "type") == "ClusterIP" {
             new.remove("externalTrafficPolicy");
         }
