@@ -20,7 +20,6 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use jiff::Timestamp;
-use proto::tunnel::tunnel_server::TunnelServer;
 use rustls::pki_types::CertificateDer;
 use store::{CallerId, PEER_PROTOCOL};
 use tokio::net::{TcpListener, TcpStream};
@@ -454,7 +453,7 @@ async fn route(
         }
         let service =
             tunnel::TunnelService { tunnels: state.tunnels.clone(), heartbeats: state.heartbeats.clone() };
-        TunnelServer::new(service).call(request).await
+        Ok(service.serve(request.map(tonic::body::Body::new)).await)
     };
     match result {
         Ok(response) => response.map(|body| {

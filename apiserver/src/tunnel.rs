@@ -14,12 +14,15 @@ use apiserver_core::User;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
+use proto::ResponseFuture;
 use proto::tunnel::{
-    Frame, Heartbeat, HeartbeatAck, NodeHeartbeat, SessionRequest, frame, session_request, tunnel_server,
+    Frame, HEARTBEATS, Heartbeat, HeartbeatAck, NodeHeartbeat, REGISTER, SESSION, SessionRequest, frame,
+    session_request,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming, body::Body};
+use tower::service_fn;
 
 use crate::heartbeats::NodeHeartbeats;
 
@@ -116,7 +119,6 @@ pub enum SessionOpenError {
 }
 
 /// gRPC service for node agents, on the TLS port.
-#[derive(Clone)]
 pub(crate) struct TunnelService {
     pub(crate) tunnels: Arc<TunnelRegistry>,
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
@@ -310,16 +312,22 @@ impl SessionOpenError {
 
 // === impl TunnelService ===
 
-#[tonic::async_trait]
-impl tunnel_server::Tunnel for TunnelService {
-    type RegisterStream = ResponseStream<SessionRequest>;
-    type SessionStream = ResponseStream<Frame>;
-    type HeartbeatsStream = ResponseStream<HeartbeatAck>;
+impl TunnelService {
+    /// Responds to a call of an agent.
+    pub(crate) fn serve(&self, request: http::Request<Body>) -> ResponseFuture<'_> {
+        if REGISTER.matches(&request) {
+            REGISTER.serve_exchange(request, service_fn(move |call| self.register(call)))
+        } else if SESSION.matches(&request) {
+            SESSION.serve_exchange(request, service_fn(move |call| self.session(call)))
+        } else {
+            HEARTBEATS.serve_exchange(request, service_fn(move |call| self.heartbeats(call)))
+        }
+    }
 
     async fn register(
         &self,
         request: Request<Streaming<Heartbeat>>,
-    ) -> Result<Response<Self::RegisterStream>, Status> {
+    ) -> Result<Response<ResponseStream<SessionRequest>>, Status> {
         let node = Arc::<str>::from(authenticated_node(&request)?);
         check_version(&request)?;
 
@@ -359,7 +367,7 @@ impl tunnel_server::Tunnel for TunnelService {
     async fn session(
         &self,
         request: Request<Streaming<Frame>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    ) -> Result<Response<ResponseStream<Frame>>, Status> {
         let node = authenticated_node(&request)?;
         let id = request
             .metadata()
@@ -381,7 +389,7 @@ impl tunnel_server::Tunnel for TunnelService {
     async fn heartbeats(
         &self,
         request: Request<Streaming<NodeHeartbeat>>,
-    ) -> Result<Response<Self::HeartbeatsStream>, Status> {
+    ) -> Result<Response<ResponseStream<HeartbeatAck>>, Status> {
         let user = request.extensions().get::<Arc<User>>().cloned().ok_or_else(not_a_node)?;
         let heartbeats = self.heartbeats.clone();
 

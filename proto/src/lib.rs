@@ -2,7 +2,7 @@
 
 mod method;
 
-pub use method::Method;
+pub use method::{Method, ResponseFuture};
 pub use prost::Message;
 
 /// Tunnel between agents and servers.

@@ -1,16 +1,20 @@
-//! Calls to the gRPC services of plugins, containers and the tunnel, and calls from plugins.
+//! Client side and server side of gRPC methods.
 
 use std::marker::PhantomData;
+use std::pin::Pin;
 
 use prost::Message;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::codegen::http;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::server::UnaryService;
+use tonic::server::{StreamingService, UnaryService};
 use tonic::transport::Channel;
 use tonic::{IntoStreamingRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
+
+/// Future of the response to a call.
+pub type ResponseFuture<'a> = Pin<Box<dyn Future<Output = http::Response<Body>> + Send + 'a>>;
 
 /// Method of a gRPC service, with the types of its request and its response.
 pub struct Method<Q, R> {
@@ -21,6 +25,11 @@ pub struct Method<Q, R> {
 impl<Q, R> Method<Q, R> {
     pub(crate) const fn new(path: &'static str) -> Self {
         Self { path, messages: PhantomData }
+    }
+
+    /// Returns whether `request` is a call of this method.
+    pub fn matches(&self, request: &http::Request<Body>) -> bool {
+        request.uri().path() == self.path
     }
 }
 
@@ -65,16 +74,33 @@ impl<Q: Message + 'static, R: Message + Default + 'static> Method<Q, R> {
 
 impl<Q: Message + Default + 'static, R: Message + 'static> Method<Q, R> {
     /// Responds to a call of this method with the result of `service`, and to any other call with `Unimplemented`.
-    pub async fn serve(
+    pub fn serve<'a, S>(self, request: http::Request<Body>, service: S) -> ResponseFuture<'a>
+    where
+        S: UnaryService<Q, Response = R> + Send + 'a,
+        S::Future: Send,
+    {
+        self.respond(request, |mut server, request| async move { server.unary(service, request).await })
+    }
+
+    /// Responds like [`Self::serve`], for a method that has a stream of messages in each direction.
+    pub fn serve_exchange<'a, S>(self, request: http::Request<Body>, service: S) -> ResponseFuture<'a>
+    where
+        S: StreamingService<Q, Response = R> + Send + 'a,
+        S::Future: Send,
+        S::ResponseStream: Send + 'static,
+    {
+        self.respond(request, |mut server, request| async move { server.streaming(service, request).await })
+    }
+
+    fn respond<'a, F: Future<Output = http::Response<Body>> + Send + 'a>(
         self,
         request: http::Request<Body>,
-        service: impl UnaryService<Q, Response = R>,
-    ) -> http::Response<Body> {
-        if request.uri().path() != self.path {
-            return Status::unimplemented("").into_http();
+        handler: impl FnOnce(tonic::server::Grpc<ProstCodec<R, Q>>, http::Request<Body>) -> F,
+    ) -> ResponseFuture<'a> {
+        if !self.matches(&request) {
+            return Box::pin(std::future::ready(Status::unimplemented("").into_http::<Body>()));
         }
-        let mut server = tonic::server::Grpc::new(ProstCodec::<R, Q>::default());
-        server.unary(service, request).await
+        Box::pin(handler(tonic::server::Grpc::new(ProstCodec::<R, Q>::default()), request))
     }
 }
 

@@ -5,10 +5,8 @@
 use std::fs;
 use std::path::Path;
 
-/// Packages of plugins and probes. They get a constant for each method instead of a client.
-const FOREIGN_PACKAGES: [&str; 4] = ["csi.v1", "grpc.health.v1", "pluginregistration", "v1beta1"];
-/// Package of the tunnel. It also gets the constants instead of a client, and keeps its server.
-const TUNNEL_PACKAGE: &str = "orlop.tunnel.v1";
+/// Packages that get a generated client and server. The others get a constant for each method instead.
+const PACKAGES_WITH_SERVICES: [&str; 2] = ["etcdserverpb", "orlop.peer.v1"];
 
 /// Returns the `Method` constant of a method. `types` are the full names of its request and response.
 fn method_constant(service: &str, method: &str, types: [&str; 2]) -> String {
@@ -33,10 +31,8 @@ fn check(proto: &str, package: &str, file: &str) {
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
     fs::create_dir_all(&out).expect("a directory");
 
-    let is_foreign = FOREIGN_PACKAGES.contains(&package);
-    let has_constants = is_foreign || package == TUNNEL_PACKAGE;
     let mut constants = String::new();
-    if has_constants {
+    if !PACKAGES_WITH_SERVICES.contains(&package) {
         let services = &mut files.file.last_mut().expect("a file").service;
         for service in services.iter() {
             let service_name = format!("{package}.{}", service.name());
@@ -45,14 +41,11 @@ fn check(proto: &str, package: &str, file: &str) {
                 constants.push_str(&method_constant(&service_name, method.name(), types));
             }
         }
-        if is_foreign {
-            services.clear();
-        }
+        services.clear();
     }
 
     // Use `Bytes` for the data of snapshots and values, so that it is not copied.
     let builder = tonic_prost_build::configure().bytes(".orlop.peer.v1").bytes(".etcdserverpb");
-    let builder = builder.build_client(!has_constants);
     // The node agent's maps are ordered.
     let builder = builder.btree_map(".csi.v1").btree_map(".v1beta1").btree_map(".dra");
     builder.out_dir(&out).compile_fds(files).expect("generated code");
