@@ -25,7 +25,6 @@ use store::{CallerId, PEER_PROTOCOL};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::server::TlsStream;
-use tower::Service as _;
 
 use crate::audit_log::PeerAddress;
 use crate::client_certificate::certified_key;
@@ -420,7 +419,7 @@ async fn route(
     state: &Arc<ServerState>,
     peer: &ConnectionIdentity,
     origin: Origin,
-    mut request: Request<Incoming>,
+    request: Request<Incoming>,
 ) -> Response<ServerBody> {
     if let Some(response) = other_clusters::answer(state, origin, request.uri().path()) {
         return response;
@@ -435,14 +434,15 @@ async fn route(
         return state.handle(request, peer).await;
     }
 
+    let mut request = request.map(tonic::body::Body::new);
     let access = peer.caller().map(|caller| state.check_request(caller));
     let mut session = None;
-    let result = if request.uri().path().starts_with(PEER_PATH) {
+    let response = if request.uri().path().starts_with(PEER_PATH) {
         // The store refuses a removed member itself, with the error by which that member learns of its removal.
         if let (Some(member), Some(Ok(()) | Err(Revocation::ServerRemoved))) = (member_of(peer), access) {
             request.extensions_mut().insert(member);
         }
-        state.store.peer_service().call(request).await
+        state.store.peer_service().serve(request).await
     } else {
         // If this server does not know a fresh claim yet, the agent tries again.
         if let (Some(caller), Some(Ok(()))) = (peer.caller(), access)
@@ -453,14 +453,9 @@ async fn route(
         }
         let service =
             tunnel::TunnelService { tunnels: state.tunnels.clone(), heartbeats: state.heartbeats.clone() };
-        Ok(service.serve(request.map(tonic::body::Body::new)).await)
+        service.serve(request).await
     };
-    match result {
-        Ok(response) => response.map(|body| {
-            sessions::end_with(session, ServerBody::stream(body.map_err(BodyError::from)), false)
-        }),
-        Err(never) => match never {},
-    }
+    response.map(|body| sessions::end_with(session, ServerBody::stream(body.map_err(BodyError::from)), false))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::codegen::http;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::server::{StreamingService, UnaryService};
+use tonic::server::{ClientStreamingService, StreamingService, UnaryService};
 use tonic::transport::Channel;
 use tonic::{IntoStreamingRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -57,6 +57,20 @@ impl<Q: Message + 'static, R: Message + Default + 'static> Method<Q, R> {
         client.server_streaming(request, path, ProstCodec::<Q, R>::default()).await
     }
 
+    /// Calls a method that takes a stream of messages, and responds with one message.
+    ///
+    /// # Errors
+    /// If the connection fails, or the server responds with an error.
+    pub async fn upload(
+        self,
+        channel: Channel,
+        request: impl IntoStreamingRequest<Message = Q>,
+    ) -> Result<Response<R>, Status> {
+        let mut client = ready_client(channel).await?;
+        let path = PathAndQuery::from_static(self.path);
+        client.client_streaming(request.into_streaming_request(), path, ProstCodec::<Q, R>::default()).await
+    }
+
     /// Calls a method that has a stream of messages in each direction.
     ///
     /// # Errors
@@ -80,6 +94,23 @@ impl<Q: Message + Default + 'static, R: Message + 'static> Method<Q, R> {
         S::Future: Send,
     {
         self.respond(request, |mut server, request| async move { server.unary(service, request).await })
+    }
+
+    /// Responds like [`Self::serve`], for a method that takes a stream of messages of at most `max_bytes` each.
+    pub fn serve_upload<'a, S>(
+        self,
+        request: http::Request<Body>,
+        max_bytes: usize,
+        service: S,
+    ) -> ResponseFuture<'a>
+    where
+        S: ClientStreamingService<Q, Response = R> + Send + 'a,
+        S::Future: Send,
+    {
+        self.respond(request, |server, request| async move {
+            let mut server = server.max_decoding_message_size(max_bytes);
+            server.client_streaming(service, request).await
+        })
     }
 
     /// Responds like [`Self::serve`], for a method that has a stream of messages in each direction.

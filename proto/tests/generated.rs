@@ -5,8 +5,8 @@
 use std::fs;
 use std::path::Path;
 
-/// Packages that get a generated client and server. The others get a constant for each method instead.
-const PACKAGES_WITH_SERVICES: [&str; 2] = ["etcdserverpb", "orlop.peer.v1"];
+/// Package of the benchmarks. It gets a generated client and server; the others get a constant for each method.
+const BENCHMARK_PACKAGE: &str = "etcdserverpb";
 
 /// Returns the `Method` constant of a method. `types` are the full names of its request and response.
 fn method_constant(service: &str, method: &str, types: [&str; 2]) -> String {
@@ -32,7 +32,7 @@ fn check(proto: &str, package: &str, file: &str) {
     fs::create_dir_all(&out).expect("a directory");
 
     let mut constants = String::new();
-    if !PACKAGES_WITH_SERVICES.contains(&package) {
+    if package != BENCHMARK_PACKAGE {
         let services = &mut files.file.last_mut().expect("a file").service;
         for service in services.iter() {
             let service_name = format!("{package}.{}", service.name());

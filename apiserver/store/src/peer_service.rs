@@ -6,9 +6,9 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures::future::{BoxFuture, select};
-use proto::peer::raft_peer_server::{RaftPeer, RaftPeerServer};
 use proto::peer::{
-    InstallSnapshotResponse, Member as WireMember, SnapshotChunk, StatusRequest, StatusResponse,
+    INSTALL_SNAPSHOT, InstallSnapshotResponse, Member as WireMember, STATUS, SnapshotChunk, StatusRequest,
+    StatusResponse,
 };
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -20,7 +20,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_rustls::TlsStream;
-use tonic::{Code, Request as Call, Response, Status, Streaming};
+use tonic::{Code, Request as Call, Response, Status, Streaming, body::Body};
+use tower::service_fn;
 
 use crate::cluster_status::{CallerId, MemberView, Role};
 use crate::framing::MESSAGE_LIMIT;
@@ -73,10 +74,6 @@ impl PeerService {
 
     pub(crate) fn membership(&self) -> Arc<Membership> {
         self.inner.members.load_full()
-    }
-
-    pub(crate) fn server(self) -> RaftPeerServer<Self> {
-        RaftPeerServer::new(self).max_decoding_message_size(MESSAGE_LIMIT)
     }
 
     /// Returns the member id of the caller, if it is a current member.
@@ -159,8 +156,18 @@ fn closed() -> Status {
     Status::unavailable("the store is closed")
 }
 
-#[tonic::async_trait]
-impl RaftPeer for PeerService {
+impl PeerService {
+    /// Responds to a call of another member.
+    pub async fn serve(self, request: http::Request<Body>) -> http::Response<Body> {
+        let response = if INSTALL_SNAPSHOT.matches(&request) {
+            let service = service_fn(|call| self.install_snapshot(call));
+            INSTALL_SNAPSHOT.serve_upload(request, MESSAGE_LIMIT, service)
+        } else {
+            STATUS.serve(request, service_fn(|call| self.status(call)))
+        };
+        response.await
+    }
+
     async fn install_snapshot(
         &self,
         call: Call<Streaming<SnapshotChunk>>,
