@@ -1,7 +1,6 @@
 //! Users and password hashes in the format of `htpasswd`.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -22,7 +21,9 @@ const SHA1_BYTES: usize = 20;
 const CRYPT_DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// Password hash in a supported format, with a bounded cost.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+// Omits the hash.
+#[debug("PasswordHash {{ .. }}")]
 pub struct PasswordHash {
     scheme: Scheme,
     text: Arc<str>,
@@ -107,13 +108,6 @@ impl PasswordHash {
             }),
             Scheme::Plain => text.strip_prefix("{PLAIN}").is_some_and(|it| is_equal(it.as_bytes(), password)),
         }
-    }
-}
-
-impl fmt::Debug for PasswordHash {
-    /// Omits the hash.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PasswordHash").finish_non_exhaustive()
     }
 }
 

@@ -12,7 +12,6 @@ mod template;
 mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
@@ -143,7 +142,9 @@ pub struct ClientValidation {
 }
 
 /// Certificate with its private key.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+// Omits the private key.
+#[debug("Certificate {{ .. }}")]
 pub struct Certificate {
     /// Certificate, followed by its intermediate certificates, PEM.
     pub chain_pem: String,
@@ -248,14 +249,5 @@ impl From<ClientCertificate> for ClientValidation {
     fn from(policy: ClientCertificate) -> ClientValidation {
         let insecure_fallback = policy.verification != Verification::Required;
         ClientValidation { ca_pem: policy.ca_pem.clone(), insecure_fallback, policy: Some(policy) }
-    }
-}
-
-// === impl Certificate ===
-
-impl fmt::Debug for Certificate {
-    /// Omits the private key.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Certificate").finish_non_exhaustive()
     }
 }

@@ -4,7 +4,6 @@
 //! Secret with its fragment. [`Owners`] indexes these records, and decides about further claims.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -29,16 +28,20 @@ pub fn port_condition(protocol: &str, port: i32) -> String {
 }
 
 /// Something that has an owner.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display)]
 pub enum Name {
     /// DNS name or wildcard, on all ports.
+    #[display("the hostname {_0}")]
     Hostname(String),
     /// Wildcard in `spec.tls` of an Ingress. It is never refused and gets no requests: many namespaces can have a copy of
     /// one certificate. Its rank decides who may order such a certificate.
+    #[display("the hostname {_0}")]
     TlsWildcard(String),
     /// Port of the nodes, with the protocol that it expects.
+    #[display("port {_0}")]
     Port(u16, Transport),
     /// Requests on a port of the nodes whose hostname has no owner.
+    #[display("port {_0} without a hostname")]
     OtherHostnames(u16),
 }
 
@@ -163,16 +166,6 @@ fn refusal<'a>(
 }
 
 // === impl Name ===
-
-impl fmt::Display for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Name::Hostname(hostname) | Name::TlsWildcard(hostname) => write!(f, "the hostname {hostname}"),
-            Name::Port(port, _) => write!(f, "port {port}"),
-            Name::OtherHostnames(port) => write!(f, "port {port} without a hostname"),
-        }
-    }
-}
 
 impl Name {
     /// Returns the names that a virtual host needs.

@@ -1,7 +1,6 @@
 //! Basic authentication (RFC 7617).
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -26,6 +25,9 @@ pub(crate) struct BasicAuth {
 }
 
 /// Password that must be verified before a request continues.
+#[derive(derive_more::Debug)]
+// Omits the password.
+#[debug("Password {{ .. }}")]
 pub struct Password<'a> {
     /// Password from the client.
     pub password: Vec<u8>,
@@ -103,12 +105,5 @@ impl Password<'_> {
     /// Returns the response to a wrong password.
     pub fn refusal(&self) -> Response<Bytes> {
         self.filter.refusal()
-    }
-}
-
-impl fmt::Debug for Password<'_> {
-    /// Omits the password.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Password").finish_non_exhaustive()
     }
 }

@@ -53,18 +53,9 @@ pub(super) fn redirect_response(status: u16, location: &[u8]) -> Result<Response
 
 impl Matched<'_> {
     pub(crate) fn into_owned(self) -> Matched<'static> {
-        Matched {
-            scheme: self.scheme,
-            forwarded_scheme: self.forwarded_scheme,
-            host: Cow::Owned(self.host.into_owned()),
-            host_name: Cow::Owned(self.host_name.into_owned()),
-            port: self.port,
-            uri: self.uri,
-            sent: self.sent,
-            prefix_length: self.prefix_length,
-            client: self.client,
-            certificate: self.certificate,
-        }
+        let host = Cow::Owned(self.host.into_owned());
+        let host_name = Cow::Owned(self.host_name.into_owned());
+        Matched { host, host_name, ..self }
     }
 
     /// Returns the request with host and path in the normal form, for which the route was selected.

@@ -1,6 +1,5 @@
 //! Filters that restrict access to a route: source ranges, authentication and rate limits.
 
-use std::fmt;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -18,7 +17,9 @@ pub struct SourceRanges {
 }
 
 /// Basic authentication (RFC 7617). Requests without valid credentials get status 401.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+// Omits the hashes.
+#[debug("BasicAuth {{ realm: {realm:?}, .. }}")]
 pub struct BasicAuth {
     /// Realm in the header `WWW-Authenticate`.
     pub realm: String,
@@ -134,13 +135,4 @@ pub enum Quota {
     },
     /// Number of requests in flight.
     InFlight(u32),
-}
-
-// === impl BasicAuth ===
-
-impl fmt::Debug for BasicAuth {
-    /// Omits the hashes.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BasicAuth").field("realm", &self.realm).finish_non_exhaustive()
-    }
 }

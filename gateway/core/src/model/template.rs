@@ -8,18 +8,13 @@ use serde::{Deserialize, Serialize};
 /// `http_host`, `best_http_host`, `server_port`, `request_method`, `request_uri`, `escaped_request_uri`, `uri`, `args`,
 /// `query_string`, `is_args`, `remote_addr`, `binary_remote_addr`, `http_HEADER`, `cookie_NAME` and `arg_NAME`.
 /// [`Filter::validate`](super::Filter::validate) rejects others.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::From)]
+#[from(&str)]
 pub struct Template(pub String);
 
 impl Template {
     /// Returns the template that stands for exactly this text.
     pub fn literal(text: &str) -> Template {
         Template(text.replace('$', "$$"))
-    }
-}
-
-impl From<&str> for Template {
-    fn from(text: &str) -> Template {
-        Template(text.to_owned())
     }
 }
