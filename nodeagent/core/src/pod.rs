@@ -26,7 +26,7 @@ pub const LABEL_CONTAINER_NAME: &str = "io.kubernetes.container.name";
 pub const LABEL_IMAGE: &str = "orlop.dev/image";
 
 /// Restart policy of a pod or container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
 pub enum RestartPolicy {
     /// Restart after every exit.
     Always,
@@ -162,12 +162,7 @@ pub fn restart_rule_action(container: &Container, exit_code: i32) -> Option<&str
 }
 
 fn parse_policy(text: Option<&str>) -> Option<RestartPolicy> {
-    match text? {
-        "Always" => Some(RestartPolicy::Always),
-        "OnFailure" => Some(RestartPolicy::OnFailure),
-        "Never" => Some(RestartPolicy::Never),
-        _ => None,
-    }
+    text?.parse().ok()
 }
 
 /// Returns `spec.terminationGracePeriodSeconds`.

@@ -14,7 +14,7 @@ const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const OTHER_PORT_RUNS: u32 = 10;
 
 /// Type of a probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 pub enum ProbeType {
     /// Whether the container has started. The other probes wait for it.
     Startup,
@@ -241,11 +241,7 @@ impl ProbeType {
 
     /// Returns the name used in events.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Startup => "Startup",
-            Self::Liveness => "Liveness",
-            Self::Readiness => "Readiness",
-        }
+        self.into()
     }
 }
 

@@ -38,7 +38,8 @@ pub use gateway_core::USER_ID as GATEWAY_USER_ID;
 pub const MAX_SIZE_PER_NAMESPACE: usize = 3000;
 
 /// Direction of a connection, as the pod that a policy selects sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Direction {
     /// The pod is the destination, and the peer is the source.
     Ingress,
@@ -306,10 +307,7 @@ impl PolicyRuleset {
 impl Direction {
     /// Returns `ingress` or `egress`.
     pub fn name(self) -> &'static str {
-        match self {
-            Direction::Ingress => "ingress",
-            Direction::Egress => "egress",
-        }
+        self.into()
     }
 }
 

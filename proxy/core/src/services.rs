@@ -32,7 +32,8 @@ const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 pub const ANY_PORT: u16 = 0;
 
 /// Transport of a frontend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum Protocol {
     /// TCP.
     Tcp,
@@ -57,11 +58,7 @@ impl Protocol {
 
     /// Name in the API.
     pub fn name(self) -> &'static str {
-        match self {
-            Protocol::Tcp => "TCP",
-            Protocol::Udp => "UDP",
-            Protocol::Sctp => "SCTP",
-        }
+        self.into()
     }
 
     /// Returns the protocol with this name in the API; TCP by default.

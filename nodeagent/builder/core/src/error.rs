@@ -7,7 +7,8 @@ use dockerfile_core::{ExpandError, ParseError};
 use crate::progress;
 
 /// Reason why a Dockerfile cannot be built. Its text begins with `line N: ` if it has a line.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}{message}", line_prefix(self.line))]
 pub struct PlanError {
     /// Line of the instruction, from 1. `None` if the error is about the options or the whole file.
     pub line: Option<usize>,
@@ -16,7 +17,8 @@ pub struct PlanError {
 }
 
 /// Probable mistake that does not stop the build. Its text is formatted like that of a [`PlanError`].
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{}{message}", line_prefix(self.line))]
 pub struct Warning {
     /// Line of the instruction, from 1.
     pub line: Option<usize>,
@@ -59,23 +61,6 @@ impl From<ExpandError> for PlanError {
     }
 }
 
-impl fmt::Display for PlanError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_with_line(formatter, self.line, &self.message)
-    }
-}
-
-// === impl Warning ===
-
-impl fmt::Display for Warning {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_with_line(formatter, self.line, &self.message)
-    }
-}
-
-fn write_with_line(formatter: &mut fmt::Formatter<'_>, line: Option<usize>, message: &str) -> fmt::Result {
-    match line {
-        Some(line) => write!(formatter, "line {line}: {message}"),
-        None => formatter.write_str(message),
-    }
+fn line_prefix(line: Option<usize>) -> String {
+    line.map(|line| format!("line {line}: ")).unwrap_or_default()
 }

@@ -145,7 +145,8 @@ pub struct CacheMount {
 }
 
 /// How concurrent commands share a cache mount.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::EnumString)]
+#[strum(ascii_case_insensitive)]
 pub enum Sharing {
     /// They use the same directory at once.
     #[default]

@@ -9,15 +9,19 @@ use api::quantity::{Quantity, QuantityFormat};
 use crate::disk_thresholds;
 
 /// Resource of a node that can run out. Resources are reclaimed in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumString)]
 pub enum Signal {
     /// Available memory, in bytes.
+    #[strum(serialize = "memory.available")]
     MemoryAvailable,
     /// Free space of the file system with the node's data, in bytes.
+    #[strum(serialize = "nodefs.available")]
     NodeFsAvailable,
     /// Free inodes of that file system.
+    #[strum(serialize = "nodefs.inodesFree")]
     NodeFsInodesFree,
     /// Number of processes and threads that can still be started.
+    #[strum(serialize = "pid.available")]
     PidAvailable,
 }
 
@@ -58,18 +62,6 @@ pub enum ThresholdsError {
 // === impl Signal ===
 
 impl Signal {
-    const ALL: [Signal; 4] =
-        [Self::MemoryAvailable, Self::NodeFsAvailable, Self::NodeFsInodesFree, Self::PidAvailable];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::MemoryAvailable => "memory.available",
-            Self::NodeFsAvailable => "nodefs.available",
-            Self::NodeFsInodesFree => "nodefs.inodesFree",
-            Self::PidAvailable => "pid.available",
-        }
-    }
-
     /// Returns the name of the resource in requests and messages.
     pub fn resource(self) -> &'static str {
         match self {
@@ -142,7 +134,7 @@ impl FromStr for Thresholds {
         let parse_item = |item: &str| {
             let unknown = || ThresholdsError::Signal(item.to_owned());
             let (name, amount) = item.split_once('<').ok_or_else(unknown)?;
-            let signal = Signal::ALL.into_iter().find(|it| it.name() == name.trim()).ok_or_else(unknown)?;
+            let signal = name.trim().parse::<Signal>().map_err(|_| unknown())?;
             let threshold = parse_threshold(amount.trim());
             Ok((signal, threshold.ok_or_else(|| ThresholdsError::Amount(amount.to_owned()))?))
         };
@@ -153,8 +145,8 @@ impl FromStr for Thresholds {
 impl fmt::Display for Thresholds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let format_item = |(signal, threshold): (&Signal, &Threshold)| match threshold {
-            Threshold::Amount(amount) => format!("{}<{}", signal.name(), signal.quantity(*amount)),
-            Threshold::Percent(percent) => format!("{}<{percent}%", signal.name()),
+            Threshold::Amount(amount) => format!("{signal}<{}", signal.quantity(*amount)),
+            Threshold::Percent(percent) => format!("{signal}<{percent}%"),
         };
         f.write_str(&self.0.iter().map(format_item).collect::<Vec<_>>().join(","))
     }

@@ -112,14 +112,8 @@ impl Options<'_, '_, '_> {
     }
 
     fn cache(&mut self) -> Result<Mount, PlanError> {
-        let sharing = self.parsed("sharing", "shared, private or locked", |text| {
-            match text.to_ascii_lowercase().as_str() {
-                "shared" => Some(Sharing::Shared),
-                "private" => Some(Sharing::Private),
-                "locked" => Some(Sharing::Locked),
-                _ => None,
-            }
-        })?;
+        let sharing =
+            self.parsed("sharing", "shared, private or locked", |text| text.parse::<Sharing>().ok())?;
         let (uid, gid, mode) = self.owner_and_mode(0o755)?;
         let from = self.unread.remove("from").unwrap_or_default();
         let source = paths::resolve("/", &self.text("source")?.unwrap_or_default());
