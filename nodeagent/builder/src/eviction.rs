@@ -65,11 +65,7 @@ impl Limits {
 }
 
 fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(dir) {
-        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    Ok(hostfile::entries(dir)?.iter().map(fs::DirEntry::path).collect())
 }
 
 /// Returns all items, the least recently used first.

@@ -164,17 +164,19 @@ fn split_path(path: &Path) -> io::Result<Option<(PathBuf, OsString)>> {
     Ok(parts.pop().map(|name| (parts.iter().collect(), name.to_owned())))
 }
 
-/// Resolves the target of a symlink in `dir`, without leaving the root.
-fn resolve_symlink(dir: &Path, target: &Path) -> PathBuf {
-    let mut parts: Vec<&OsStr> = if target.is_absolute() { Vec::new() } else { dir.iter().collect() };
-    for component in target.components() {
+/// Makes a path relative to the root, and removes `.` and `..` without looking at files.
+pub fn clean(path: &Path) -> PathBuf {
+    let mut cleaned = PathBuf::new();
+    for component in path.components() {
         match component {
-            Component::Normal(part) => parts.push(part),
-            Component::ParentDir => drop(parts.pop()),
-            _ => {}
+            Component::Normal(name) => cleaned.push(name),
+            Component::ParentDir => {
+                cleaned.pop();
+            }
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
         }
     }
-    parts.iter().collect()
+    cleaned
 }
 
 /// Maximum number of missing directories and dangling symlinks in the path of one entry. Limits the recursion.
@@ -224,7 +226,8 @@ impl LayerWriter {
             // merges both.
             Err(rustix::io::Errno::EXIST) => {
                 let target = rustix::fs::readlinkat(&parent, &name, Vec::new())?;
-                let target = resolve_symlink(&parent_path, Path::new(OsStr::from_bytes(target.to_bytes())));
+                // An absolute target replaces the parent, and `..` does not leave the root.
+                let target = clean(&parent_path.join(OsStr::from_bytes(target.to_bytes())));
                 return self.create_dir(&target, left);
             }
             Err(error) => return Err(error.into()),

@@ -3,17 +3,7 @@
 /// Returns the absolute path of `path` in `directory`, without `.`, `..` and empty components.
 pub fn resolve(directory: &str, path: &str) -> String {
     let directory = if path.starts_with('/') { "" } else { directory };
-    let mut components = Vec::new();
-    for component in directory.split('/').chain(path.split('/')) {
-        match component {
-            "" | "." => {}
-            ".." => {
-                components.pop();
-            }
-            name => components.push(name),
-        }
-    }
-    format!("/{}", components.join("/"))
+    dockerfile_core::clean_path(&format!("/{directory}/{path}"))
 }
 
 /// Returns the last component of a path. `None` for the root.

@@ -88,7 +88,7 @@ impl Rule {
     fn new(text: &str, is_in_file: bool) -> Result<Option<Self>, PatternError> {
         let text = text.trim();
         let (is_exception, path) = text.strip_prefix('!').map_or((false, text), |path| (true, path));
-        let cleaned = clean(if is_in_file { path.trim_start() } else { path });
+        let cleaned = clean_path(if is_in_file { path.trim_start() } else { path });
         if is_exception && (path.is_empty() || cleaned == "/") {
             let reason = "a path must follow the exclamation mark";
             return Err(PatternError::Invalid { pattern: text.into(), reason });
@@ -102,7 +102,7 @@ impl Rule {
 }
 
 /// Removes empty and `.` components and resolves `..`, without looking at files.
-fn clean(path: &str) -> String {
+pub fn clean_path(path: &str) -> String {
     let is_absolute = path.starts_with('/');
     let mut components = Vec::new();
     for component in path.split('/') {

@@ -21,7 +21,7 @@ mod words;
 pub use error::{ExpandError, ParseError, PatternError, SyntaxError};
 pub use expand::{Expander, Variables};
 pub use heredoc::Heredoc;
-pub use ignore::{IgnoreRules, MAX_IGNORE_SIZE};
+pub use ignore::{IgnoreRules, MAX_IGNORE_SIZE, clean_path};
 pub use instruction::{Command, Instruction};
 pub use parser::{Directive, Dockerfile, MAX_DOCKERFILE_SIZE, Warning, parse};
 pub use wildcard::{Wildcard, has_wildcards};

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Read};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
+pub(crate) use image::unpack::clean;
 use oci::Digest;
 
 use crate::error::{Context, LayerError};
@@ -152,21 +153,6 @@ pub(crate) fn resolve_below(tree: &dyn Tree, root: &Path, path: &Path) -> Result
 /// Returns the metadata of a file, with its path in an error.
 pub(crate) fn lookup(tree: &dyn Tree, path: &Path) -> Result<Option<Metadata>, LayerError> {
     tree.metadata(path).context("read", path)
-}
-
-/// Makes a path relative to the root, and removes `.` and `..` without looking at files.
-pub(crate) fn clean(path: &Path) -> PathBuf {
-    let mut cleaned = PathBuf::new();
-    for component in path.components() {
-        match component {
-            Component::Normal(name) => cleaned.push(name),
-            Component::ParentDir => {
-                cleaned.pop();
-            }
-            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
-        }
-    }
-    cleaned
 }
 
 /// Joins two relative paths. Unlike `Path::join`, it adds no slash if `path` is empty.
