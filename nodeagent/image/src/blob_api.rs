@@ -13,10 +13,8 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
-use hyper::server::conn::http1;
 use oci::Digest;
 use registry_core::node_api::{self, UploadSize, parse_range};
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::blob_file::{BlobFile, CHUNK_BYTES};
 use crate::blob_store::{BlobError, BlobStore, BlobWriter};
@@ -32,18 +30,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 pub type BlobResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 impl BlobStore {
-    /// Serves the blob API on an HTTP/1.1 connection, until that ends. The peer must be an authenticated API server.
-    pub async fn serve(self: Arc<Self>, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-        let connection = hosthttp::serve(&http1::Builder::new(), io, move |request| {
-            let store = Arc::clone(&self);
-            async move { store.handle(request).await }
-        });
-        if let Err(error) = connection.await {
-            tracing::debug!(%error, "a connection to the blob API has failed");
-        }
-    }
-
-    /// Answers one request of the blob API.
+    /// Answers one request of the blob API. The peer must be an authenticated API server.
     pub fn handle(self: &Arc<Self>, request: Request<Incoming>) -> BoxFuture<'_, BlobResponse> {
         Box::pin(self.route(request))
     }

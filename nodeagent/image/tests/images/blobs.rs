@@ -14,7 +14,11 @@ use super::*;
 /// Sends `METHOD PATH [RANGE]` on a new connection.
 pub async fn send(blobs: &Arc<BlobStore>, line: &str, body: &[u8]) -> http::Response<Incoming> {
     let (near, far) = tokio::io::duplex(64 << 10);
-    tokio::spawn(Arc::clone(blobs).serve(far));
+    let blobs = Arc::clone(blobs);
+    tokio::spawn(hosthttp::serve(&hyper::server::conn::http1::Builder::new(), far, move |request| {
+        let blobs = Arc::clone(&blobs);
+        async move { blobs.handle(request).await }
+    }));
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(near)).await.unwrap();
     tokio::spawn(connection);
     let parts: Vec<&str> = line.split(' ').collect();
