@@ -62,11 +62,6 @@ impl Lan {
             let dhcp = config.is_dhcp.then(|| LeaseKeeper::load(config));
             let mut addresses = config.addresses.clone();
             addresses.extend(dhcp.as_ref().and_then(|it| it.client.lease()).map(|it| IpNet::V4(it.address)));
-            // The first table of a restarted agent must have them, or the node would lose its connections to the pod.
-            for address in addresses.clone() {
-                self.filter.lock().await.add_secondary((link_name(&sandbox), address.addr())).await?;
-            }
-
             let mut interface = Interface {
                 config: config.clone(),
                 pod,
@@ -79,6 +74,8 @@ impl Lan {
             };
             if is_new {
                 interface.sync(false).await.map_err(|error| describe(config, &error))?;
+            } else if let Err(error) = interface.admit_addresses().await {
+                tracing::debug!(sandbox, %error, "cannot admit the LAN addresses of a pod, will retry");
             }
 
             let (sender, receiver) = watch::channel(status(&interface, None));

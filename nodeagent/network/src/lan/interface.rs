@@ -85,17 +85,35 @@ impl Interface {
         Ok(())
     }
 
-    /// Creates the link, and returns its index.
-    async fn create_link(&self) -> Result<u32, NetError> {
-        let Attachment { interface, parent, mode, mtu, sysctls, .. } = &self.config;
-        let found = if parent.is_empty() {
-            self.node.default_link().await?
-        } else {
-            self.node.index_of(parent).await?
-        };
+    /// Adds the addresses of a running pod to the source filter. The first table of a restarted agent must have them, or
+    /// the node would lose its connections to the pod.
+    pub(super) async fn admit_addresses(&self) -> Result<(), NetError> {
+        for address in &self.addresses {
+            if self.may_route(address.addr()).await? {
+                self.filter
+                    .lock()
+                    .await
+                    .add_secondary((link_name(&self.pod.sandbox), address.addr()))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the index of the parent.
+    async fn parent(&self) -> Result<u32, NetError> {
+        let name = &self.config.parent;
+        let found =
+            if name.is_empty() { self.node.default_link().await? } else { self.node.index_of(name).await? };
         let advice =
             "the node has no such interface; set master in the definition to one that `ip link` shows";
-        let parent = found.ok_or_else(|| NetError::new(format!("find the parent {parent:?}"), advice))?;
+        found.ok_or_else(|| NetError::new(format!("find the parent {name:?}"), advice))
+    }
+
+    /// Creates the link, and returns its index.
+    async fn create_link(&self) -> Result<u32, NetError> {
+        let Attachment { interface, mode, mtu, sysctls, .. } = &self.config;
+        let parent = self.parent().await?;
         let mode = match mode {
             Mode::Bridge => MacVlanMode::Bridge,
             Mode::Private => MacVlanMode::Private,
@@ -168,6 +186,18 @@ impl Interface {
         socket.broadcast(&ArpPacket { sender_mac: self.config.mac, sender_ip: ip, ..probe }).map_err(failed())
     }
 
+    /// Returns whether an address is in a network of the parent. With a route to any other one, a DHCP server or the
+    /// annotation of a pod could take the node's packets for another pod, or for any host.
+    async fn may_route(&self, ip: IpAddr) -> Result<bool, NetError> {
+        let parent = self.parent().await?;
+        Ok(self
+            .node
+            .addresses()
+            .await?
+            .iter()
+            .any(|(link, network)| *link == parent && network.contains(&ip)))
+    }
+
     /// Sets the routes for one address. Each link has a table for the packets from its addresses, so that an answer
     /// leaves through the link of its request.
     async fn set_routes(&self, link: u32, address: IpNet, router: Option<IpAddr>) -> Result<(), NetError> {
@@ -178,22 +208,25 @@ impl Interface {
         routes.extend(self.config.routes.iter().map(|it| route(link, it.dst.trunc(), it.gw.or(router))));
         routes.retain(|it| family.has(it.to));
 
-        // Frames between a macvlan interface and its parent are dropped, so the node and the pod use the veth pair.
         if let Some(pod_ip) = family.first(&self.pod.ips) {
-            let name = link_name(&self.pod.sandbox);
-            let veth = index_of(&self.node, &name).await?;
-            self.filter.lock().await.add_secondary((name, address.addr())).await?;
-            self.node.set_neighbour(veth, address.addr(), mac(&self.pod.ips)).await?;
-            self.node.set_route(route(veth, address.addr().into(), None), MAIN_TABLE).await?;
-
             let eth0 = index_of(&self.inside, "eth0").await?;
             let gateway = Some(if pod_ip.is_ipv4() { GATEWAY_V4 } else { GATEWAY_V6 });
             let to_node =
                 |to| Route { mtu: pod_ip.is_ipv6().then_some(IPV6_MIN_MTU), ..route(eth0, to, gateway) };
-            let own = self.node.host_addresses().await?.into_iter().filter(|ip| family.has(*ip));
-            routes.extend(own.map(|ip| to_node(IpNet::from(ip))));
             self.inside.set_route(to_node(everything), FIRST_TABLE + eth0).await?;
             self.inside.add_source_rule(pod_ip, FIRST_TABLE + eth0).await?;
+
+            // Frames between a macvlan interface and its parent are dropped, so the node and the pod use the veth pair.
+            if self.may_route(address.addr()).await? {
+                let name = link_name(&self.pod.sandbox);
+                let veth = index_of(&self.node, &name).await?;
+                self.filter.lock().await.add_secondary((name, address.addr())).await?;
+                self.node.set_neighbour(veth, address.addr(), mac(&self.pod.ips)).await?;
+                self.node.set_route(route(veth, address.addr().into(), None), MAIN_TABLE).await?;
+
+                let own = self.node.host_addresses().await?.into_iter().filter(|ip| family.has(*ip));
+                routes.extend(own.map(|ip| to_node(IpNet::from(ip))));
+            }
         }
 
         for route in &routes {
