@@ -19,6 +19,8 @@ const REQUEST_BYTES: usize = 300;
 const COOKIE: [u8; 4] = [99, 130, 83, 99];
 /// Number of requests for an offer, after which the client starts again.
 const MAX_REQUESTS: u32 = 3;
+/// Shortest time between two renewals. Each one is written to the disk.
+const MIN_RENEWAL_SECONDS: u32 = 5;
 
 // Message types.
 const DISCOVER: u8 = 1;
@@ -107,23 +109,25 @@ impl DhcpClient {
         let options = parse_options(options.strip_prefix(&COOKIE)?);
         let number = |code: u8| options.get(&code)?.first_chunk::<4>().copied().map(u32::from_be_bytes);
         let address = Ipv4Addr::new(header[16], header[17], header[18], header[19]);
-        let is_unicast = !matches!(header[16], 0 | 127 | 224..);
+        let is_unicast = |ip: Ipv4Addr| !matches!(ip.octets()[0], 0 | 127 | 224..);
         let server = Ipv4Addr::from(number(SERVER)?);
         let chosen = self.offer.map(|(_, server)| server).or(self.lease.map(|lease| lease.server));
 
         match *options.get(&MESSAGE_TYPE)?.first()? {
-            OFFER if chosen.is_none() && is_unicast => {
+            OFFER if chosen.is_none() && is_unicast(address) => {
                 self.offer = Some((address, server));
                 self.attempts = 0;
                 self.due = now;
             }
-            ACK if chosen.is_some() && is_unicast => {
-                let seconds = number(LEASE_TIME)?.max(2);
-                let renewal = number(RENEWAL_TIME).unwrap_or(seconds).clamp(1, seconds / 2);
+            ACK if chosen.is_some() && is_unicast(address) => {
+                let seconds = number(LEASE_TIME)?.max(2 * MIN_RENEWAL_SECONDS);
+                let renewal = number(RENEWAL_TIME).unwrap_or(seconds).clamp(MIN_RENEWAL_SECONDS, seconds / 2);
+                // The route to a larger network would take the pod's packets for the cluster.
+                let mask = number(SUBNET_MASK).filter(|mask| mask.leading_ones() >= 8)?;
                 let lease = Lease {
                     // Error ignored: an answer with an invalid mask counts as none.
-                    address: Ipv4Net::with_netmask(address, number(SUBNET_MASK)?.into()).ok()?,
-                    router: number(ROUTER).map(Ipv4Addr::from),
+                    address: Ipv4Net::with_netmask(address, mask.into()).ok()?,
+                    router: number(ROUTER).map(Ipv4Addr::from).filter(|ip| is_unicast(*ip) && *ip != address),
                     server,
                     expires_at: now + Duration::from_secs(seconds.into()),
                 };
@@ -284,6 +288,19 @@ mod tests {
             foreign[HEADERS + offset] ^= 1;
             assert_eq!(client.handle_packet(&foreign, at(0)), None);
         }
+    }
+
+    #[test]
+    fn harmful_options_are_not_obeyed() {
+        let renew = |options: &[u8]| {
+            let mut client = bound();
+            let mut ack = answer(&client.handle_timeout(at(50)).unwrap(), ACK, 1);
+            ack.splice(HEADERS + 240..HEADERS + 240, options.iter().copied());
+            client.handle_packet(&ack, at(50)).map(|()| client)
+        };
+        assert!(renew(&[SUBNET_MASK, 4, 128, 0, 0, 0]).is_none());
+        assert_eq!(renew(&[ROUTER, 4, 0, 0, 0, 0]).unwrap().lease().unwrap().router, None);
+        assert_eq!(renew(&[LEASE_TIME, 4, 0, 0, 0, 0]).unwrap().poll_timeout(), at(55));
     }
 
     #[test]
