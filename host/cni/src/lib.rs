@@ -164,8 +164,13 @@ pub fn selections(annotation: &str) -> Result<Vec<Selection>, ConfigError> {
         if interface.is_empty() {
             *interface = format!("net{}", index + 1);
         }
-        let is_free = interface.len() <= 15 && !taken.contains(interface);
-        ensure(is_free, format!("the interface {interface} needs an unused name of at most 15 characters"))?;
+        // The kernel would replace `%d`, and the link would be created again and again.
+        let is_plain = interface.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
+        let is_free = is_plain && interface.len() <= 15 && !taken.contains(interface);
+        ensure(
+            is_free,
+            format!("the interface {interface} needs an unused name of 1 to 15 letters or digits"),
+        )?;
         taken.push(interface.clone());
     }
     Ok(all)
@@ -319,6 +324,7 @@ mod tests {
             ("a", json!({"ipam": {"type": "host-local", "subnet": "192.0.2.0/24"}}), "host-local"),
             ("a", json!({"ipam": {"type": "static"}}), "set its addresses"),
             ("a@eth0", json!({}), "unused name"),
+            ("a@net%d", json!({}), "letters or digits"),
             ("a@net2,b", json!({}), "unused name"),
             (r#"[{"name": "a", "default-route": ["192.0.2.1"]}]"#, json!({}), "default-route"),
             (r#"[{"name": "a", "mac": "01:00:5e:00:00:01"}]"#, json!({}), "unicast"),
