@@ -13,7 +13,7 @@ use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
 use api::component::taints::Taint;
 use api_typed::component;
 use api_typed::devices::{extended_claim_name, pod_device_claims};
-use api_typed::network_attachment::{ADDRESSES, PARENTS};
+use api_typed::network_attachment::{ADDRESSES, PARENTS, has_networks};
 use api_typed::object::{Object, ObjectKey};
 use api_typed::pod::{is_terminal, node_name, phase};
 use api_typed::storage::pod_claims;
@@ -195,9 +195,11 @@ fn ports(spec: &PodSpec) -> Vec<HostPort> {
     ports
 }
 
-/// Returns the items of an annotation that are separated by commas.
+/// Returns the items of an annotation that are separated by commas. It counts only for a pod with networks, which Pod
+/// Security restricts. Otherwise any pod could reserve the address of another namespace.
 fn list(pod: &Pod, annotation: &str) -> Vec<String> {
-    pod.annotation(annotation).unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
+    let value = pod.annotation(annotation).filter(|_| has_networks(pod));
+    value.unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
 }
 
 fn claims(pod: &Pod) -> Vec<ClaimUse> {

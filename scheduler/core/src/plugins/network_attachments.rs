@@ -7,8 +7,11 @@ use super::{Candidate, Plugin, SchedulingCycle};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 
-static NO_PARENT: Rule =
-    Rule::new("NetworkAttachments", "node(s) didn't have the parent interface {}", ClusterEvents::NODE_LABELS);
+static NO_PARENT: Rule = Rule::new(
+    "NetworkAttachments",
+    "node(s) didn't have the parent interface {}",
+    ClusterEvents::NODE_LABELS,
+);
 
 static IN_USE: Rule = Rule::new(
     "NetworkAttachments",
@@ -31,7 +34,12 @@ impl Plugin for NetworkAttachments {
         Some(IN_USE.violated_for(used.as_str()))
     }
 
-    fn filter(in_use: &Option<Reason>, pod: &PodInfo, candidate: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
+    fn filter(
+        in_use: &Option<Reason>,
+        pod: &PodInfo,
+        candidate: &Candidate<'_>,
+        reject: &mut impl FnMut(&Reason),
+    ) {
         let own = || candidate.node.info.labels.keys().filter_map(|key| key.strip_prefix(INTERFACE_LABEL));
         let is_missing = |parent: &str| !own().any(|name| name == parent || parent == ANY_PARENT);
         if let Some(parent) = pod.lan_parents.iter().find(|parent| is_missing(parent)) {
@@ -44,7 +52,7 @@ impl Plugin for NetworkAttachments {
 
 #[cfg(test)]
 mod tests {
-    use api_typed::network_attachment::{ADDRESSES, PARENTS};
+    use api_typed::network_attachment::{ADDRESSES, NETWORKS, PARENTS};
     use api_typed::object::ObjectKey;
     use serde_json::json;
 
@@ -52,7 +60,7 @@ mod tests {
 
     /// Returns why a pod with this parent and the address `y` does not fit on the only node.
     fn reasons(cache: &mut SchedulerCache, parent: &str) -> String {
-        let pod = json!({"metadata": {"name": "new", "annotations": {PARENTS: parent, ADDRESSES: "y"}}});
+        let pod = json!({"metadata": {"name": "new", "annotations": {NETWORKS: "lan", PARENTS: parent, ADDRESSES: "y"}}});
         let pod = cache.pod_info(&serde_json::from_value(pod).unwrap());
         cache.check_all_nodes(&pod).unwrap().values().flatten().map(ToString::to_string).collect()
     }
@@ -66,7 +74,7 @@ mod tests {
         assert_eq!(reasons(&mut cache, "eth2"), "node(s) didn't have the parent interface eth2");
         assert_eq!(reasons(&mut cache, "*"), "");
 
-        let metadata = json!({"namespace": "other", "name": "old", "annotations": {ADDRESSES: "x,y"},
+        let metadata = json!({"namespace": "other", "name": "old", "annotations": {NETWORKS: "lan", ADDRESSES: "x,y"},
             "deletionTimestamp": "2026-01-01T00:00:00Z"});
         let old = json!({"metadata": metadata, "spec": {"containers": [], "nodeName": "lost"}});
         let old = cache.pod_info(&serde_json::from_value(old).unwrap());
