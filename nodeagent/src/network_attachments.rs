@@ -87,8 +87,9 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             tokio::time::sleep(SHORT_WAIT).await;
             continue;
         };
-        match node.runtime.parent_interfaces().await {
-            Ok(names) => label_node(&node, &own, &names).await,
+        match node.runtime.parent_interfaces().await.map(|names| label_changes(&own, &names)) {
+            Ok(labels) if labels.is_empty() => {}
+            Ok(labels) => _ = patch_node(&node, json!({"metadata": {"labels": labels}})).await,
             Err(error) => tracing::warn!(%error, "cannot list the interfaces of the node"),
         }
 
@@ -97,13 +98,6 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             report(&node, &pod).await;
         }
         tokio::time::sleep(INTERVAL).await;
-    }
-}
-
-async fn label_node(node: &KubeletContext, own: &Node, interfaces: &[String]) {
-    let labels = label_changes(own, interfaces);
-    if !labels.is_empty() {
-        patch_node(node, json!({"metadata": {"labels": labels}})).await;
     }
 }
 

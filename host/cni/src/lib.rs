@@ -62,18 +62,18 @@ pub struct Attachment {
     pub lease_file: PathBuf,
 }
 
-/// How the macvlan interfaces of one parent reach each other.
+/// How the macvlan interfaces of one parent reach each other. The numbers are those of the kernel.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
     /// Directly.
     #[default]
     #[serde(alias = "")]
-    Bridge,
+    Bridge = 4,
     /// Not at all.
-    Private,
+    Private = 1,
     /// Through the switch.
-    Vepa,
+    Vepa = 2,
 }
 
 /// Route of an interface.

@@ -41,10 +41,9 @@ pub fn authorize(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttribu
         return AuthzDecision::NoOpinion(String::new());
     }
     match (attributes.group, attributes.resource) {
-        ("", "configmaps") | ("resource.k8s.io", "resourceclaims") => {
-            authorize_referenced(state, node, attributes)
-        }
-        (network_attachment::GROUP, network_attachment::RESOURCE) => {
+        ("", "configmaps")
+        | ("resource.k8s.io", "resourceclaims")
+        | (network_attachment::GROUP, network_attachment::RESOURCE) => {
             authorize_referenced(state, node, attributes)
         }
         ("", "secrets") if selects_gateway_fragments(attributes) => allow(),

@@ -47,12 +47,7 @@ impl Netlink {
     }
 
     /// Adds or renews an address with the route to its network. The kernel removes it after `seconds`, unless that is `u32::MAX`.
-    pub async fn set_expiring_address(
-        &self,
-        index: u32,
-        address: IpNet,
-        seconds: u32,
-    ) -> Result<(), NetError> {
+    pub async fn lease_address(&self, index: u32, address: IpNet, seconds: u32) -> Result<(), NetError> {
         let mut lifetime = CacheInfo::default();
         (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, seconds);
         let mut request = self.handle.address().add(index, address.addr(), address.prefix_len()).replace();

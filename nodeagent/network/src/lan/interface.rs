@@ -79,7 +79,7 @@ impl Interface {
             if self.inside.link_with_address(address.addr()).await? != Some(link) {
                 self.claim(link, address.addr()).await?;
             }
-            self.inside.set_expiring_address(link, address, seconds).await?;
+            self.inside.lease_address(link, address, seconds).await?;
             self.set_routes(link, address, IpFamily::of(address).first(&gateways)).await?;
         }
         Ok(())
@@ -114,11 +114,7 @@ impl Interface {
     async fn create_link(&self) -> Result<u32, NetError> {
         let Attachment { interface, mode, mtu, sysctls, .. } = &self.config;
         let parent = self.parent().await?;
-        let mode = match mode {
-            Mode::Bridge => MacVlanMode::Bridge,
-            Mode::Private => MacVlanMode::Private,
-            Mode::Vepa => MacVlanMode::Vepa,
-        };
+        let mode = MacVlanMode::from(*mode as u32);
         let file = File::open(&self.netns).map_err(NetError::of("open the pod's network namespace"))?;
         let link = self
             .node
