@@ -11,24 +11,14 @@ use crate::json::fields::items;
 /// Returns the warning for a Deployment or DaemonSet. `is_read_write_once` tells whether a claim of its namespace exists
 /// and has this access mode.
 pub fn warning(workload: &Value, is_read_write_once: impl Fn(&str) -> bool) -> Option<String> {
-    let claim =
-        written_claims(&workload["spec"]["template"]["spec"]).find(|claim| is_read_write_once(claim))?;
-    let (cause, advice) = concurrent_pods(workload)?;
-    Some(format!(
-        "{cause} can write to the ReadWriteOnce claim {claim} at the same time, which corrupts a database; use {advice}. \
-         If the pods can share their files, use a ReadWriteMany claim"
-    ))
-}
-
-/// Returns which pods of a Deployment, or of a DaemonSet on one node, run at the same time, and what prevents that.
-pub fn concurrent_pods(workload: &Value) -> Option<(&'static str, &'static str)> {
     let spec = &workload["spec"];
+    let claim = written_claims(&spec["template"]["spec"]).find(|claim| is_read_write_once(claim))?;
     let surges = |strategy: &Value| {
         let max_surge = IntOrString::from_value(&strategy["rollingUpdate"]["maxSurge"]);
         strategy["type"] == "RollingUpdate"
             && max_surge.is_some_and(|it| it.scaled(1, true).is_some_and(|pods| pods > 0))
     };
-    Some(if spec["replicas"].as_i64() > Some(1) {
+    let (cause, advice) = if spec["replicas"].as_i64() > Some(1) {
         ("its replicas", "`replicas: 1` and `strategy: Recreate`, or a StatefulSet")
     } else if surges(&spec["strategy"]) {
         ("the old and the new pod of a rolling update", "`strategy: Recreate` (spec.strategy.type)")
@@ -39,7 +29,11 @@ pub fn concurrent_pods(workload: &Value) -> Option<(&'static str, &'static str)>
         )
     } else {
         return None;
-    })
+    };
+    Some(format!(
+        "{cause} can write to the ReadWriteOnce claim {claim} at the same time, which corrupts a database; use {advice}. \
+         If the pods can share their files, use a ReadWriteMany claim"
+    ))
 }
 
 /// Returns the claims that a container of a pod can write to.

@@ -1,7 +1,6 @@
-//! NetworkAttachments: annotates a pod with what its interfaces on the LAN need, for the scheduler, and warns about a
-//! workload whose pods would wait for each other's addresses (ADR 083). Kubernetes has no such plugin.
+//! NetworkAttachments: annotates a pod with what its interfaces on the LAN need, for the scheduler, and keeps its networks
+//! from changing (ADR 083). Kubernetes has no such plugin.
 
-use api::component::shared_claims::concurrent_pods;
 use api::json::fields::text;
 use api_typed::json::FromJson as _;
 use api_typed::network_attachment::{
@@ -15,8 +14,7 @@ use crate::errors;
 pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
 
 fn handles(admission: &Admission<'_>) -> bool {
-    admission.updates_subresource(kinds::POD, "status")
-        || [kinds::POD, kinds::DEPLOYMENT, kinds::DAEMON_SET].iter().any(|kind| admission.writes(kind))
+    admission.updates_subresource(kinds::POD, "status") || admission.writes(kinds::POD)
 }
 
 fn networks(pod: &Value) -> &str {
@@ -46,19 +44,10 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
 
 fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let old = admission.attributes.old;
-    if admission.call.is(kinds::POD) && !old.is_null() && networks(new) != networks(old) {
+    if !old.is_null() && networks(new) != networks(old) {
         return Err(
             admission.forbidden(new, format!("the annotation {NETWORKS} cannot change; replace the pod"))
         );
-    }
-
-    if !networks(&new["spec"]["template"]).is_empty()
-        && new["spec"] != old["spec"]
-        && let Some((cause, advice)) = concurrent_pods(new)
-    {
-        admission.warnings.push(format!(
-            "{cause} have the same addresses on the LAN, so only one is scheduled while the other stays Pending; use {advice}"
-        ));
     }
     Ok(())
 }
