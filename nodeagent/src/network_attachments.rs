@@ -89,7 +89,7 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
         };
         match node.runtime.parent_interfaces().await.map(|names| label_changes(&own, &names)) {
             Ok(labels) if labels.is_empty() => {}
-            Ok(labels) => _ = patch_node(&node, json!({"metadata": {"labels": labels}})).await,
+            Ok(labels) => patch_node(&node, json!({"metadata": {"labels": labels}})).await,
             Err(error) => tracing::warn!(%error, "cannot list the interfaces of the node"),
         }
 

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::interface::Interface;
 use self::lease::LeaseKeeper;
 use crate::source_filter::SourceFilter;
-use crate::{ExistingPod, is_own_link, link_name};
+use crate::{ExistingPod, is_own_link};
 
 /// Time between a failure and the next attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -74,8 +74,6 @@ impl Lan {
             };
             if is_new {
                 interface.sync(false).await.map_err(|error| describe(config, &error))?;
-            } else if let Err(error) = interface.admit_addresses().await {
-                tracing::debug!(sandbox, %error, "cannot admit the LAN addresses of a pod, will retry");
             }
 
             let (sender, receiver) = watch::channel(status(&interface, None));

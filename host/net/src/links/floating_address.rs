@@ -1,11 +1,10 @@
 //! Addresses that move between the hosts of an Ethernet network.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use cidr_core::IpNet;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use rtnetlink::AddressMessageBuilder;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 
@@ -66,15 +65,7 @@ impl Netlink {
     pub async fn delete_address(&self, index: u32, address: impl Into<IpNet>) -> Result<(), NetError> {
         let address: IpNet = address.into();
         let ip = address.addr();
-        let prefix = address.prefix_len();
-        let message = match ip {
-            IpAddr::V4(ip) => {
-                AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(ip, prefix).build()
-            }
-            IpAddr::V6(ip) => {
-                AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(ip, prefix).build()
-            }
-        };
+        let message = self.handle.address().add(index, ip, address.prefix_len()).message_mut().clone();
         let deleted = self.handle.address().del(message).execute().await;
         ignore_code(deleted, libc::EADDRNOTAVAIL).map_err(NetError::of(format!("remove address {ip}")))
     }

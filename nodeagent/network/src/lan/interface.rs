@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cni_core::{Attachment, Mode, format_mac};
+use cni_core::{Attachment, format_mac};
 use hostnet::arp::{ArpPacket, ArpSocket};
 use hostnet::links::{MAIN_TABLE, Mac, MacVlanMode, Netlink, Route};
 use hostnet::{IpFamily, IpNet, Ipv4Net, NetError};
@@ -81,21 +81,6 @@ impl Interface {
             }
             self.inside.lease_address(link, address, seconds).await?;
             self.set_routes(link, address, IpFamily::of(address).first(&gateways)).await?;
-        }
-        Ok(())
-    }
-
-    /// Adds the addresses of a running pod to the source filter. The first table of a restarted agent must have them, or
-    /// the node would lose its connections to the pod.
-    pub(super) async fn admit_addresses(&self) -> Result<(), NetError> {
-        for address in &self.addresses {
-            if self.may_route(address.addr()).await? {
-                self.filter
-                    .lock()
-                    .await
-                    .add_secondary((link_name(&self.pod.sandbox), address.addr()))
-                    .await?;
-            }
         }
         Ok(())
     }
