@@ -1,87 +1,78 @@
-//! List of all controllers. To add one, declare its module in the file of its group and add its line to [`register`].
+//! List of all controllers. To add one, declare its module in the file of its group and add its line to [`manager`].
 
 use api::rbac::ComponentRole;
 
-use crate::framework::controller::{Controller, Registry};
-use crate::framework::manager::{ControllerManager, ManagerBuilder};
+use crate::framework::manager::ControllerManager;
 use crate::framework::settings::ControllerSettings;
 use crate::{cluster, network, storage, workloads};
 
-/// Registers all controllers.
-pub fn register(registry: &mut impl Registry) {
-    registry.add(|_| workloads::deployment::DeploymentController::default());
-    registry.add(|_| workloads::replica_set::ReplicaSetController::default());
-    registry.add(|_| workloads::replication_controller::ReplicationManager::default());
-    registry.add(|_| storage::persistent_volume::PersistentVolumeBinder);
-    registry.add(|_| storage::attach_detach::AttachDetachController::default());
-    registry.add(|_| storage::ephemeral_volume::EphemeralVolumeController);
-    registry.add(|_| storage::pvc_protection::PvcProtection);
-    registry.add(|_| storage::pv_protection::PvProtection);
-    registry.add(|_| storage::vac_protection::VacProtection);
-    registry.add(|_| workloads::daemon_set::DaemonSetController::default());
-    registry.add(|_| workloads::stateful_set::StatefulSetController::default());
-    registry.add(|_| workloads::job::JobController::default());
-    registry.add(|_| workloads::cron_job::CronJobController::default());
-    registry.add(|_| workloads::ttl_after_finished::TtlAfterFinishedController::default());
-    registry.add(|_| network::endpoint::EndpointController);
-    registry.add(|_| network::endpoint_slice::EndpointSliceController::default());
-    registry.add(|_| network::scale_to_zero::ScaleToZeroController::default());
-    registry.add(|_| network::dns_service::DnsServiceController);
-    registry.add(network::load_balancer::LoadBalancerController::new);
-    registry.add(|_| network::network_attachment::NetworkAttachmentController);
-    registry.add(|_| network::gateway::classes::ClassController);
-    registry.add(|_| network::gateway::ingress::IngressController::default());
-    registry.add(|_| network::gateway::gateway_api::GatewayController::default());
-    registry.add(|_| workloads::horizontal_pod_autoscaler::HorizontalController::default());
-    registry.add(|_| cluster::namespace::NamespaceController);
-    registry.add(|_| cluster::crd_finalizer::CrdFinalizer::default());
-    registry.add(|_| cluster::garbage_collector::GarbageCollector::default());
-    registry.add(cluster::node_lifecycle::NodeLifecycleController::new);
-    registry.add(|_| cluster::taint_eviction::TaintEvictionController::default());
-    registry.add(|_| workloads::disruption::DisruptionController);
-    registry.add(|_| workloads::stale_disruption::StaleDisruptionController);
-    registry.add(cluster::pod_gc::PodGarbageCollector::new);
-    registry.add(cluster::certificate_signing_request::CertificateController::new);
-    registry.add(|_| cluster::pod_certificate_cleaner::PodCertificateCleaner);
-    registry.add(|_| cluster::service_account::ServiceAccountController);
-    registry.add(cluster::service_account_token::TokenController::new);
-    registry.add(cluster::root_ca::RootCaPublisher::new);
-    registry.add(network::node_ipam::NodeIpamController::new);
-    registry.add(network::service_cidr::ServiceCidrController::new);
-    registry.add(|_| storage::local_storage_class::LocalStorageClassController);
-    registry.add(|_| storage::local_volume::LocalVolumeController);
-    registry.add(|_| storage::volume_replication::VolumeReplicationController::default());
-    registry.add(|_| storage::auto_expand::AutoExpandController);
-    registry.add(|_| storage::shared_claims::SharedClaimController::default());
-    registry.add(|_| storage::volume_export::VolumeExportController);
-    registry.add(|_| storage::volume_snapshot::VolumeSnapshotController);
-    registry.add(|_| cluster::pod_resource_claims::PodResourceClaimsController);
-    registry.add(|_| cluster::resource_claim::ResourceClaimController);
-    registry.add(|_| cluster::device_taint_eviction::DeviceTaintEvictionController::default());
-    registry.add(|_| cluster::resource_quota::ResourceQuotaController);
-    registry.add(|_| workloads::app::AppController::default());
-    registry.add(|_| workloads::auto_rollback::AutoRollbackController::default());
-    registry.add(|_| cluster::preview::PreviewController::default());
-}
-
-/// Creates all controllers, with an empty cache.
+/// Returns a manager with all controllers.
 pub fn manager(settings: &ControllerSettings) -> ControllerManager {
-    let mut builder = ManagerBuilder { settings, manager: ControllerManager::default() };
-    register(&mut builder);
-    builder.manager
+    let mut manager = ControllerManager::default();
+    manager.add(workloads::deployment::DeploymentController::default());
+    manager.add(workloads::replica_set::ReplicaSetController::default());
+    manager.add(workloads::replication_controller::ReplicationManager::default());
+    manager.add(storage::persistent_volume::PersistentVolumeBinder);
+    manager.add(storage::attach_detach::AttachDetachController::default());
+    manager.add(storage::ephemeral_volume::EphemeralVolumeController);
+    manager.add(storage::pvc_protection::PvcProtection);
+    manager.add(storage::pv_protection::PvProtection);
+    manager.add(storage::vac_protection::VacProtection);
+    manager.add(workloads::daemon_set::DaemonSetController::default());
+    manager.add(workloads::stateful_set::StatefulSetController::default());
+    manager.add(workloads::job::JobController::default());
+    manager.add(workloads::cron_job::CronJobController::default());
+    manager.add(workloads::ttl_after_finished::TtlAfterFinishedController::default());
+    manager.add(network::endpoint::EndpointController);
+    manager.add(network::endpoint_slice::EndpointSliceController::default());
+    manager.add(network::scale_to_zero::ScaleToZeroController::default());
+    manager.add(network::dns_service::DnsServiceController);
+    manager.add(network::load_balancer::LoadBalancerController::new(settings));
+    manager.add(network::network_attachment::NetworkAttachmentController);
+    manager.add(network::gateway::classes::ClassController);
+    manager.add(network::gateway::ingress::IngressController::default());
+    manager.add(network::gateway::gateway_api::GatewayController::default());
+    manager.add(workloads::horizontal_pod_autoscaler::HorizontalController::default());
+    manager.add(cluster::namespace::NamespaceController);
+    manager.add(cluster::crd_finalizer::CrdFinalizer::default());
+    manager.add(cluster::garbage_collector::GarbageCollector::default());
+    manager.add(cluster::node_lifecycle::NodeLifecycleController::new(settings));
+    manager.add(cluster::taint_eviction::TaintEvictionController::default());
+    manager.add(workloads::disruption::DisruptionController);
+    manager.add(workloads::stale_disruption::StaleDisruptionController);
+    manager.add(cluster::pod_gc::PodGarbageCollector::new(settings));
+    manager.add(cluster::certificate_signing_request::CertificateController::new(settings));
+    manager.add(cluster::pod_certificate_cleaner::PodCertificateCleaner);
+    manager.add(cluster::service_account::ServiceAccountController);
+    manager.add(cluster::service_account_token::TokenController::new(settings));
+    manager.add(cluster::root_ca::RootCaPublisher::new(settings));
+    manager.add(network::node_ipam::NodeIpamController::new(settings));
+    manager.add(network::service_cidr::ServiceCidrController::new(settings));
+    manager.add(storage::local_storage_class::LocalStorageClassController);
+    manager.add(storage::local_volume::LocalVolumeController);
+    manager.add(storage::volume_replication::VolumeReplicationController::default());
+    manager.add(storage::auto_expand::AutoExpandController);
+    manager.add(storage::shared_claims::SharedClaimController::default());
+    manager.add(storage::volume_export::VolumeExportController);
+    manager.add(storage::volume_snapshot::VolumeSnapshotController);
+    manager.add(cluster::pod_resource_claims::PodResourceClaimsController);
+    manager.add(cluster::resource_claim::ResourceClaimController);
+    manager.add(cluster::device_taint_eviction::DeviceTaintEvictionController::default());
+    manager.add(cluster::resource_quota::ResourceQuotaController);
+    manager.add(workloads::app::AppController::default());
+    manager.add(workloads::auto_rollback::AutoRollbackController::default());
+    manager.add(cluster::preview::PreviewController::default());
+    manager
 }
 
 /// Returns the RBAC roles of all controllers.
 pub fn roles() -> Vec<ComponentRole> {
-    struct Roles(Vec<ComponentRole>);
-    impl Registry for Roles {
-        fn add<C: Controller>(&mut self, _: impl FnOnce(&ControllerSettings) -> C) {
-            self.0.push(ComponentRole { service_account: C::NAME, rules: C::RULES });
-        }
-    }
-    let mut roles = Roles(Vec::new());
-    register(&mut roles);
-    roles.0
+    let manager = manager(&ControllerSettings::default());
+    manager
+        .controllers()
+        .iter()
+        .map(|it| ComponentRole { service_account: it.name, rules: it.rules })
+        .collect()
 }
 
 #[cfg(test)]

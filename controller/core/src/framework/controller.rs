@@ -10,7 +10,6 @@ use rand::RngCore;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::plan::{LiveReadResults, Plan, ReconcileFailure};
-use crate::framework::settings::ControllerSettings;
 use crate::framework::watches::Watches;
 
 /// Brings the objects of one kind to their desired state.
@@ -38,12 +37,6 @@ pub trait Controller: Send + Sync + Sized + 'static {
 
     /// Moves the wall-clock times that the controller remembers, before the first reconcile after a step of that clock.
     fn clock_stepped(&self, _step: ClockStep) {}
-}
-
-/// Receives the controllers.
-pub trait Registry {
-    /// Adds a controller, which `new` creates from the settings.
-    fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C);
 }
 
 /// Everything that a reconcile depends on, except the cache.

@@ -21,10 +21,9 @@ pub use self::cache_update::CacheUpdate;
 pub use self::watched_kinds::WatchedKind;
 use self::watched_kinds::WatchedKinds;
 use crate::framework::cache::{Cache, CacheSnapshot, Key, ReadableKinds};
-use crate::framework::controller::{Context, Controller, Registry};
+use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{LiveReadResult, Plan, ReconcileFailure};
 use crate::framework::plan_execution::{self, ReconcileResult};
-use crate::framework::settings::ControllerSettings;
 #[cfg(test)]
 use crate::framework::write::RestMapping;
 
@@ -65,21 +64,16 @@ pub struct RegisteredController {
 
 type ReconcileFunction = Box<dyn Fn(&Cache, &Key, &mut Context) -> Plan + Send + Sync>;
 
-/// Adds the registered controllers to a manager.
-pub(crate) struct ManagerBuilder<'s> {
-    pub(crate) settings: &'s ControllerSettings,
-    pub(crate) manager: ControllerManager,
-}
+// === impl ControllerManager ===
 
-// === impl ManagerBuilder ===
-
-impl Registry for ManagerBuilder<'_> {
-    fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C) {
-        let controller = Arc::new(new(self.settings));
-        let types = self.manager.watches.add(&controller, self.manager.controllers.len());
+impl ControllerManager {
+    /// Adds a controller with its watches.
+    pub(crate) fn add<C: Controller>(&mut self, controller: C) {
+        let controller = Arc::new(controller);
+        let types = self.watches.add(&controller, self.controllers.len());
 
         let stepped = Arc::clone(&controller);
-        self.manager.controllers.push(RegisteredController {
+        self.controllers.push(RegisteredController {
             name: C::NAME,
             event_source: C::EVENT_SOURCE,
             rules: C::RULES,
@@ -91,11 +85,7 @@ impl Registry for ManagerBuilder<'_> {
             failures: Mutex::default(),
         });
     }
-}
 
-// === impl ControllerManager ===
-
-impl ControllerManager {
     /// Returns the controllers, in the order of their indexes.
     pub fn controllers(&self) -> &[RegisteredController] {
         &self.controllers
