@@ -24,27 +24,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::workers::Workers;
 
-/// Configuration of the controller manager.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Settings of the controllers.
-    pub settings: ControllerSettings,
-    /// Maximum number of keys that one controller reconciles concurrently.
-    pub concurrent_reconciles: usize,
-}
-
 /// Error of the controller manager.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A controller panicked.
     #[error("a controller exited unexpectedly")]
     Exited(#[source] tokio::task::JoinError),
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Config { settings: ControllerSettings::default(), concurrent_reconciles: 8 }
-    }
 }
 
 /// Returns the client for a ServiceAccount in `kube-system`, so that each controller has its own identity.
@@ -57,24 +42,24 @@ pub type ClientFactory = Box<dyn Fn(&str) -> Client + Send>;
 /// # Errors
 /// If a controller panics.
 pub fn run(
-    config: Config,
+    settings: ControllerSettings,
     clients: ClientFactory,
     informers: InformerFactory,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(run_controllers(config, clients, informers, shutdown))
+    Box::pin(run_controllers(settings, clients, informers, shutdown))
 }
 
 async fn run_controllers(
-    config: Config,
+    settings: ControllerSettings,
     clients: ClientFactory,
     informers: InformerFactory,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let stop = shutdown.child_token();
     let _stop_on_return = stop.clone().drop_guard();
-    let manager = controller_core::registry::manager(&config.settings);
-    let workers = Arc::new(Workers::new(manager, &config, clients));
+    let manager = controller_core::registry::manager(&settings);
+    let workers = Arc::new(Workers::new(manager, clients));
     let mut tasks = JoinSet::new();
     // API discovery comes first: without it, objects could be garbage collected by mistake.
     let resources = tokio::select! {

@@ -20,15 +20,16 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
-use crate::Config;
 use crate::queue_metrics::QueueMetrics;
+
+/// Maximum number of keys that one controller reconciles concurrently.
+const CONCURRENT_RECONCILES: usize = 8;
 
 /// Workers of all controllers.
 pub(crate) struct Workers {
     pub(crate) manager: ControllerManager,
     /// What each controller needs to send requests, by [`ControllerIndex`].
     contexts: Vec<ControllerContext>,
-    concurrent_reconciles: usize,
 }
 
 /// Client and event recorder of one controller.
@@ -44,7 +45,7 @@ struct ControllerContext {
 // === impl Workers ===
 
 impl Workers {
-    pub(crate) fn new(manager: ControllerManager, config: &Config, clients: impl Fn(&str) -> Client) -> Self {
+    pub(crate) fn new(manager: ControllerManager, clients: impl Fn(&str) -> Client) -> Self {
         let controllers = manager.controllers().iter();
         let contexts = controllers.map(|controller| {
             let client = clients(controller.name);
@@ -52,11 +53,7 @@ impl Workers {
             let metrics = QueueMetrics::new(controller.name);
             ControllerContext { name: controller.name, added: Notify::new(), client, recorder, metrics }
         });
-        Workers {
-            contexts: contexts.collect(),
-            manager,
-            concurrent_reconciles: config.concurrent_reconciles.max(1),
-        }
+        Workers { contexts: contexts.collect(), manager }
     }
 
     /// Changes the cache, and wakes the affected controllers.
@@ -86,7 +83,7 @@ impl Workers {
     /// Runs a controller until `stop`.
     pub(crate) async fn run(self: Arc<Self>, controller: ControllerIndex, stop: CancellationToken) {
         let Some(context) = self.contexts.get(controller) else { return };
-        let permits = Arc::new(Semaphore::new(self.concurrent_reconciles));
+        let permits = Arc::new(Semaphore::new(CONCURRENT_RECONCILES));
         let mut tasks = JoinSet::new();
         loop {
             while tasks.try_join_next().is_some() {}

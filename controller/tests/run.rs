@@ -78,12 +78,11 @@ async fn missing_objects_are_created_once() {
         root_ca: "PEM".into(),
         ..Default::default()
     };
-    let config = controller::Config { settings, ..controller::Config::default() };
     let stop = CancellationToken::new();
     let clients = client.clone();
     let informers = InformerFactory::new(client);
     let running = tokio::spawn(controller::run(
-        config,
+        settings,
         Box::new(move |_| clients.clone()),
         informers.clone(),
         stop.clone(),

@@ -40,7 +40,7 @@ pub fn manager(settings: &ControllerSettings) -> ControllerManager {
     manager.add(cluster::taint_eviction::TaintEvictionController::default());
     manager.add(workloads::disruption::DisruptionController);
     manager.add(workloads::stale_disruption::StaleDisruptionController);
-    manager.add(cluster::pod_gc::PodGarbageCollector::new(settings));
+    manager.add(cluster::pod_gc::PodGarbageCollector::default());
     manager.add(cluster::certificate_signing_request::CertificateController::new(settings));
     manager.add(cluster::pod_certificate_cleaner::PodCertificateCleaner);
     manager.add(cluster::service_account::ServiceAccountController);

@@ -164,7 +164,6 @@ impl LeaderComponents {
                 certificate_issuer: Some(Arc::new(ClusterIssuer(self.ca.clone()))),
                 node_lifecycle: self.node_lifecycle.clone(),
                 load_balancer: self.load_balancer.clone(),
-                ..ControllerSettings::default()
             };
             if is_test {
                 // The original announces these addresses.
@@ -269,10 +268,9 @@ pub fn spawn_controllers(
         let acme_client = service_account_client(acme::ROLE.service_account);
         running.spawn(acme::run(acme_client, informers.clone(), shutdown.clone()));
     }
-    let config = controller::Config { settings, ..controller::Config::default() };
     // Tools such as Argo CD recognize the fields of controllers by this manager name.
     let client = move |name: &str| service_account_client(name).with_user_agent("kube-controller-manager");
-    let controllers = controller::run(config, Box::new(client), informers, shutdown.clone());
+    let controllers = controller::run(settings, Box::new(client), informers, shutdown.clone());
     running.spawn(async move {
         if let Err(error) = controllers.await {
             error!(error = &error as &dyn std::error::Error, "controllers exited");

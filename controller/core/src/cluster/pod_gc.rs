@@ -21,7 +21,6 @@ use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_with, patch_with_uid,
 };
-use crate::framework::settings::ControllerSettings;
 use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::{ObjectRef, PatchType};
@@ -30,15 +29,16 @@ use crate::framework::write::{ObjectRef, PatchType};
 const ORPHAN_QUARANTINE_SECONDS: i64 = 40;
 /// How long a missing node is remembered.
 const MISSING_NODE_RETENTION_SECONDS: i64 = 3600;
+/// Maximum number of finished pods.
+const MAX_FINISHED_PODS: usize = 12_500;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Pod garbage collector.
 ///
 /// A key is a node whose pods are checked, a terminating pod that was never scheduled, or empty: then finished pods are
 /// counted.
+#[derive(Default)]
 pub struct PodGarbageCollector {
-    /// Maximum number of finished pods.
-    threshold: usize,
     /// Finished pods by creation time.
     finished: ControllerState<BTreeSet<(Timestamp, Key)>>,
     /// Missing nodes with pods, and since when they are missing.
@@ -68,7 +68,7 @@ impl Controller for PodGarbageCollector {
 
         if key.name.is_empty() {
             let finished = self.finished.lock();
-            let surplus = finished.len().saturating_sub(self.threshold);
+            let surplus = finished.len().saturating_sub(MAX_FINISHED_PODS);
             return delete_finished(finished.iter().take(surplus).filter_map(|(_, key)| cache.get(key)));
         }
 
@@ -93,15 +93,6 @@ impl Controller for PodGarbageCollector {
 }
 
 impl PodGarbageCollector {
-    /// Creates the controller.
-    pub fn new(settings: &ControllerSettings) -> Self {
-        Self {
-            threshold: settings.terminated_pod_gc_threshold,
-            finished: ControllerState::default(),
-            missing_nodes: ControllerState::default(),
-        }
-    }
-
     /// Checks the pods of a node that was deleted or is not ready.
     fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
         if let Some(node) = change.new {
@@ -128,7 +119,7 @@ impl PodGarbageCollector {
         }
 
         let mut keys = Vec::new();
-        if change.has_become(is_terminal) && finished.len() > self.threshold {
+        if change.has_become(is_terminal) && finished.len() > MAX_FINISHED_PODS {
             keys.push(Key::cluster(""));
         }
 

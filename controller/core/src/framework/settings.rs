@@ -15,7 +15,7 @@ pub use self::address_pool::{AddressRange, InvalidAddressRange};
 pub use self::cidr_set::{CidrSet, CidrSetError};
 
 /// Settings of the controllers.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ControllerSettings {
     /// Settings of the node lifecycle controller.
     pub node_lifecycle: NodeLifecycleOptions,
@@ -28,21 +28,6 @@ pub struct ControllerSettings {
     pub root_ca: String,
     /// CA for the built-in signers of CertificateSigningRequests. `None` if this process has none.
     pub certificate_issuer: Option<Arc<dyn CertificateIssuer>>,
-    /// Maximum number of finished pods.
-    pub terminated_pod_gc_threshold: usize,
-}
-
-impl Default for ControllerSettings {
-    fn default() -> Self {
-        ControllerSettings {
-            node_lifecycle: NodeLifecycleOptions::default(),
-            load_balancer: LoadBalancerOptions::default(),
-            cluster_cidrs: Vec::new(),
-            root_ca: String::new(),
-            certificate_issuer: None,
-            terminated_pod_gc_threshold: 12_500,
-        }
-    }
 }
 
 /// Options of the load balancer controller.
