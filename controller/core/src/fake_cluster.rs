@@ -27,6 +27,16 @@ use crate::framework::write::{ApiWrite, PatchType, RestMapping, WriteTarget};
 /// Time at which every test starts.
 const START: i64 = 1_700_000_000;
 
+impl Plan {
+    /// Returns all writes in order.
+    pub fn actions(&self) -> impl Iterator<Item = &PlannedWrite> {
+        self.steps.iter().flat_map(|step| match step {
+            Step::Sequential(action) | Step::Finally(action) => std::slice::from_ref(action),
+            Step::Parallel(actions) | Step::SlowStart(actions) => actions.as_slice(),
+        })
+    }
+}
+
 /// In-memory cluster.
 pub struct FakeCluster {
     pub manager: ControllerManager,

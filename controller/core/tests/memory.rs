@@ -15,6 +15,7 @@ use client_core::packed_object::{Packed, PackedObject};
 use client_core::packed_pod::PackedPod;
 use client_core::reflector::{CacheChange, CacheObject, ObjectPage, Reflector, ReflectorEvent, WatchEvent};
 use controller_core::framework::attempt::Attempt;
+use controller_core::framework::cache::CachedKind;
 use controller_core::framework::manager::ControllerManager;
 use controller_core::framework::settings::ControllerSettings;
 use jiff::Timestamp;
@@ -163,7 +164,8 @@ fn add_packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>(
     json: &str,
 ) {
     let change = watched(informer, P::from_json(json).expect("an object"));
-    manager.update(Timestamp::UNIX_EPOCH, |cache| cache.apply_packed(change));
+    let kind = CachedKind::of::<K>().packed_if_numerous();
+    manager.update(Timestamp::UNIX_EPOCH, |cache| cache.apply_any(&kind, change.into_any()));
 }
 
 /// Returns the pod template of `bench scale`, with the defaults of the API server.

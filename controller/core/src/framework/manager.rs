@@ -4,6 +4,8 @@
 //! enter the controller's queue. Workers take the keys and reconcile them, see [`Attempt`](crate::framework::attempt::Attempt).
 
 mod cache_update;
+#[cfg(test)]
+mod testing;
 mod watched_kinds;
 
 use std::cell::Cell;
@@ -24,8 +26,6 @@ use crate::framework::cache::{Cache, CacheSnapshot, Key, ReadableKinds};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{LiveReadResult, Plan, ReconcileFailure};
 use crate::framework::plan_execution::{self, ReconcileResult};
-#[cfg(test)]
-use crate::framework::write::RestMapping;
 
 /// Cooldown for each object that a reconcile has read. Without it, the start of n pods would cause n reconciles that each
 /// read n pods (ADR 061).
@@ -183,20 +183,6 @@ impl ControllerManager {
             ReconcileResult::TerminalError | ReconcileResult::Failed(None) => {}
         }
         plan_execution::requeue(&mut controller.queue.lock(), key, result, requeue_at, now);
-    }
-
-    /// Returns the resource with this plural name, and whether all its objects are watched.
-    #[cfg(test)]
-    pub(crate) fn watched_kind(&self, plural: &str) -> Option<(RestMapping, bool)> {
-        let kind = self.watched_kinds().iter().find(|kind| kind.resource().plural == plural)?;
-        Some((kind.resource().clone(), kind.selector().is_none()))
-    }
-
-    /// Returns the kinds that a controller may read.
-    #[cfg(test)]
-    pub(crate) fn kinds_of(&self, index: ControllerIndex) -> Vec<RestMapping> {
-        let types = self.controllers[index].readable.types.iter();
-        types.map(|id| self.watches.of(*id).unwrap().resource().clone()).collect()
     }
 
     /// Returns the latest failure of a key, if it should be shown to users.

@@ -203,14 +203,6 @@ impl Plan {
             self.steps.push(Step::SlowStart(actions));
         }
     }
-
-    /// Returns all writes in order.
-    pub fn actions(&self) -> impl Iterator<Item = &PlannedWrite> {
-        self.steps.iter().flat_map(|step| match step {
-            Step::Sequential(action) | Step::Finally(action) => std::slice::from_ref(action),
-            Step::Parallel(actions) | Step::SlowStart(actions) => actions.as_slice(),
-        })
-    }
 }
 
 // === impl PlannedWrite ===

@@ -38,7 +38,7 @@ impl CachedKind {
     }
 
     /// Returns the kind `K`, with an informer of packed objects of type `P`.
-    pub(crate) fn packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>() -> Self {
+    fn packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>() -> Self {
         Self {
             id: TypeId::of::<K>(),
             resource: RestMapping::of::<K>,

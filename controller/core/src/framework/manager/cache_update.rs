@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use api_typed::json::FromJson;
 use api_typed::object::{Object as _, TypedObject};
 use client_core::clock::MonotonicTime;
 use client_core::compact_meta::CompactMeta;
-use client_core::packed_object::Packed;
-use client_core::reflector::{AnyCacheChange, CacheChange, CacheObject};
+use client_core::reflector::{AnyCacheChange, CacheChange};
 use client_core::transform::without_managed_fields;
 use jiff::Timestamp;
 
@@ -33,14 +31,6 @@ impl CacheUpdate<'_> {
     /// Applies a change that an informer reports.
     pub fn apply<K: TypedObject>(&mut self, change: CacheChange<K>) {
         self.apply_any(&CachedKind::of::<K>(), change.into_any());
-    }
-
-    /// Applies a change that an informer of packed objects reports.
-    pub fn apply_packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>(
-        &mut self,
-        change: CacheChange<P>,
-    ) {
-        self.apply_any(&CachedKind::packed::<K, P>(), change.into_any());
     }
 
     /// Applies a change that an informer of [`CachedKind::object_type`] reports.
@@ -107,32 +97,6 @@ impl CacheUpdate<'_> {
             self.table(&kind).written(entry)
         };
         self.object_changed(&kind, change);
-    }
-
-    /// Applies a watch event, with an object in JSON.
-    #[cfg(test)]
-    pub(crate) fn apply_document(&mut self, resource: &RestMapping, document: &str, is_deleted: bool) {
-        use client_core::packed_pod::PackedPod;
-        use k8s_openapi::api::core::v1::Pod;
-
-        let Some(watched) = self.manager.watches.of_resource(resource) else { return };
-        let mut kind = watched.kind();
-        let mut new = kind.object_type().decode(document).unwrap();
-        if !watched.is_watched(kind.entry(Arc::clone(&new)).object()) {
-            return;
-        }
-        // As in production, cached pods do not have all fields.
-        if let Some(pod) = new.downcast_ref::<Pod>() {
-            kind = kind.packed_if_numerous();
-            new = Arc::new(PackedPod::from(pod.clone()));
-        }
-
-        let change = if is_deleted {
-            CacheChange::Deleted { last: new }
-        } else {
-            CacheChange::Applied { new, old: None }
-        };
-        self.apply_any(&kind, change);
     }
 
     /// Stores the result of API discovery.
