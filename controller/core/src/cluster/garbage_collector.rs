@@ -10,9 +10,10 @@ use api::rbac::Rule;
 use api_typed::finalizer;
 use api_typed::object::Object as _;
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::json;
 
-use self::graph::{DependencyGraph, FOREGROUND, GraphNode, ORPHAN, OwnerRef};
+use self::graph::{DependencyGraph, FOREGROUND, GraphNode, ORPHAN};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
@@ -95,7 +96,7 @@ impl GarbageCollector {
         let owners = dependents
             .filter(|node| removed.contains(&node.resource.as_ref()))
             .flat_map(|node| node.owners.iter());
-        owners.map(|owner| Key::cluster(owner.uid.clone())).collect()
+        owners.map(|owner| Key::cluster(owner.uid.as_str())).collect()
     }
 
     /// Checks the objects whose owners have a kind that was unknown before.
@@ -105,8 +106,7 @@ impl GarbageCollector {
         if new.is_empty() {
             return Vec::new();
         }
-        let is_new =
-            |owner: &OwnerRef| new.contains(&(owner.api_version.to_string(), owner.kind.to_string()));
+        let is_new = |owner: &OwnerReference| new.contains(&(owner.api_version.clone(), owner.kind.clone()));
         self.graph.lock().owned_by(is_new).cloned().map(Key::cluster).collect()
     }
 }
@@ -126,7 +126,7 @@ fn foreground(graph: &DependencyGraph, uid: &str, node: &GraphNode, resources: &
     let mut plan = Plan::default();
     let mut blocking =
         graph.dependents(uid).filter_map(|dependent| graph.node(dependent)).filter(|dependent| {
-            dependent.owners.iter().any(|owner| &*owner.uid == uid && owner.block_owner_deletion)
+            dependent.owners.iter().any(|owner| owner.uid == uid && owner.block_owner_deletion == Some(true))
         });
     if !blocking.any(|dependent| resources.serves(&dependent.resource)) {
         plan.push_sequential(remove_finalizer(node, uid, FOREGROUND));
@@ -209,7 +209,7 @@ fn collect(
 fn owner_state(
     graph: &DependencyGraph,
     node: &GraphNode,
-    owner: &OwnerRef,
+    owner: &OwnerReference,
     resources: &ApiResources,
     live_read_results: &LiveReadResults,
     live_reads: &mut Vec<LiveRead>,
@@ -270,14 +270,21 @@ fn patch(node: &GraphNode, uid: &str, body: serde_json::Value) -> PlannedWrite {
 
 /// Returns a patch that removes the owners `removed`.
 fn remove_owners(node: &GraphNode, uid: &str, removed: &[&str]) -> PlannedWrite {
-    let remaining =
-        node.owners.iter().filter(|owner| !removed.contains(&&*owner.uid)).map(OwnerRef::document);
-    patch(node, uid, json!({"metadata": {"ownerReferences": remaining.collect::<Vec<_>>()}}))
+    set_owners(node, uid, node.owners.iter().filter(|owner| !removed.contains(&&*owner.uid)).cloned())
 }
 
 fn unblock_owner_deletion(node: &GraphNode, uid: &str) -> PlannedWrite {
-    let owners =
-        node.owners.iter().map(|owner| OwnerRef { block_owner_deletion: false, ..owner.clone() }.document());
+    let unblocked = |owner: &OwnerReference| OwnerReference { block_owner_deletion: None, ..owner.clone() };
+    set_owners(node, uid, node.owners.iter().map(unblocked))
+}
+
+/// Returns a patch that replaces the owner references. Their fields that are false are left out.
+fn set_owners(node: &GraphNode, uid: &str, owners: impl Iterator<Item = OwnerReference>) -> PlannedWrite {
+    let owners = owners.map(|owner| OwnerReference {
+        controller: owner.controller.filter(|is_set| *is_set),
+        block_owner_deletion: owner.block_owner_deletion.filter(|is_set| *is_set),
+        ..owner
+    });
     patch(node, uid, json!({"metadata": {"ownerReferences": owners.collect::<Vec<_>>()}}))
 }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use client_core::uid::Uid;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use serde_json::{Value, json};
 
 use crate::framework::watches::{ChangeKind, MetadataChange, ObjectSummary};
 use crate::framework::write::{ObjectKey, RestMapping};
@@ -15,23 +14,6 @@ use crate::framework::write::{ObjectKey, RestMapping};
 pub const FOREGROUND: &str = "foregroundDeletion";
 /// Finalizer of an owner whose dependents become orphans.
 pub const ORPHAN: &str = "orphan";
-
-/// Owner reference of a dependent.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnerRef {
-    /// Group and version.
-    pub api_version: Arc<str>,
-    /// Kind.
-    pub kind: Arc<str>,
-    /// Name.
-    pub name: Arc<str>,
-    /// Uid.
-    pub uid: Arc<str>,
-    /// Whether it is the dependent's controller.
-    pub controller: bool,
-    /// Whether foreground deletion of the owner waits for the dependent.
-    pub block_owner_deletion: bool,
-}
 
 /// Object with owners or a garbage collection finalizer.
 #[derive(Clone, Debug)]
@@ -47,7 +29,7 @@ pub struct GraphNode {
     /// Finalizers.
     pub finalizers: Box<[Arc<str>]>,
     /// Owner references.
-    pub owners: Arc<[OwnerRef]>,
+    pub owners: Arc<[OwnerReference]>,
 }
 
 /// Resource and namespace of an object.
@@ -93,7 +75,10 @@ impl DependencyGraph {
     }
 
     /// Returns the objects with an owner that satisfies `is`.
-    pub fn owned_by<'a>(&'a self, is: impl Fn(&OwnerRef) -> bool + 'a) -> impl Iterator<Item = &'a Arc<str>> {
+    pub fn owned_by<'a>(
+        &'a self,
+        is: impl Fn(&OwnerReference) -> bool + 'a,
+    ) -> impl Iterator<Item = &'a Arc<str>> {
         self.nodes.iter().filter(move |(_, node)| node.owners.iter().any(&is)).map(|(uid, _)| uid)
     }
 
@@ -140,14 +125,13 @@ impl DependencyGraph {
         let old = self.nodes.get(uid_text);
         let uid: Arc<str> = uid_text.into();
         let node = self.new_node(resource, seen);
-        let old_owners: Vec<Arc<str>> =
-            old.iter().flat_map(|old| old.owners.iter()).map(|owner| Arc::clone(&owner.uid)).collect();
+        let old_owners = old.map(|old| Arc::clone(&old.owners)).unwrap_or_default();
         affected.extend(self.affected(&uid, &node));
-        for owner in old_owners.iter().filter(|owner| node.owners.iter().all(|new| new.uid != **owner)) {
-            self.remove_dependent(owner, &uid);
+        for owner in old_owners.iter().filter(|owner| node.owners.iter().all(|new| new.uid != owner.uid)) {
+            self.remove_dependent(&owner.uid, &uid);
         }
         for owner in node.owners.iter() {
-            self.dependents.entry(Arc::clone(&owner.uid)).or_default().insert(Arc::clone(&uid));
+            self.dependents.entry(Arc::from(owner.uid.as_str())).or_default().insert(Arc::clone(&uid));
         }
         self.nodes.insert(uid, node);
         affected
@@ -164,11 +148,11 @@ impl DependencyGraph {
                 affected.extend(self.dependents(uid).cloned());
             }
         }
-        let is_new_owner = |owner: &OwnerRef| {
+        let is_new_owner = |owner: &OwnerReference| {
             self.nodes.get(uid).is_none_or(|old| old.owners.iter().all(|each| each.uid != owner.uid))
         };
         let in_other_namespace = |location: &str| !location.is_empty() && *location != *node.key.namespace;
-        let needs_check = |owner: &OwnerRef| match self.nodes.get(&owner.uid) {
+        let needs_check = |owner: &OwnerReference| match self.node(&owner.uid) {
             Some(owner) => owner.is_terminating || in_other_namespace(&owner.key.namespace),
             None => {
                 self.plain.get(&Uid::from(&*owner.uid)).is_none_or(|it| in_other_namespace(&it.namespace))
@@ -195,9 +179,9 @@ impl DependencyGraph {
 
     /// Returns the owners of an object that are being deleted.
     fn terminating_owners(&self, uid: &str) -> Vec<Arc<str>> {
-        let owners =
-            self.nodes.get(uid).into_iter().flat_map(|node| node.owners.iter()).map(|owner| &owner.uid);
-        owners.filter(|uid| self.nodes.get(*uid).is_some_and(|owner| owner.is_terminating)).cloned().collect()
+        let references = self.nodes.get(uid).into_iter().flat_map(|node| node.owners.iter());
+        let owners = references.filter_map(|owner| self.nodes.get_key_value(owner.uid.as_str()));
+        owners.filter(|(_, owner)| owner.is_terminating).map(|(uid, _)| Arc::clone(uid)).collect()
     }
 
     fn record_deleted_owner(&mut self, uid: &str) {
@@ -234,7 +218,7 @@ impl DependencyGraph {
         let sibling = seen.owners.first().and_then(|owner| self.node(self.dependents(&owner.uid).next()?));
         let same_resource = sibling.map(|it| &it.resource).filter(|it| it.as_ref() == resource);
         let same_namespace = sibling.map(|it| &it.key.namespace).filter(|it| it.as_ref() == seen.namespace);
-        let same_owners = sibling.filter(|it| it.has_owners(seen.owners)).map(|it| &it.owners);
+        let same_owners = sibling.filter(|it| *it.owners == *seen.owners).map(|it| &it.owners);
         let namespace = same_namespace.map_or_else(|| seen.namespace.into(), Arc::clone);
         GraphNode {
             resource: same_resource.map_or_else(|| Arc::new(resource.clone()), Arc::clone),
@@ -242,7 +226,7 @@ impl DependencyGraph {
             revision: seen.revision,
             is_terminating: seen.is_terminating,
             finalizers: seen.finalizers.iter().map(|each| Arc::from(each.as_str())).collect(),
-            owners: same_owners.map_or_else(|| seen.owners.iter().map(OwnerRef::from).collect(), Arc::clone),
+            owners: same_owners.map_or_else(|| Arc::from(seen.owners), Arc::clone),
         }
     }
 
@@ -274,59 +258,12 @@ impl GraphNode {
     fn is_unchanged(&self, seen: &ObjectSummary<'_>) -> bool {
         self.is_terminating == seen.is_terminating
             && self.finalizers.iter().map(|each| &**each).eq(seen.finalizers.iter().map(String::as_str))
-            && self.has_owners(seen.owners)
-    }
-
-    fn has_owners(&self, owners: &[OwnerReference]) -> bool {
-        self.owners.len() == owners.len()
-            && self.owners.iter().zip(owners).all(|(old, new)| {
-                *old.uid == *new.uid
-                    && *old.name == *new.name
-                    && *old.kind == *new.kind
-                    && *old.api_version == *new.api_version
-                    && old.controller == (new.controller == Some(true))
-                    && old.block_owner_deletion == (new.block_owner_deletion == Some(true))
-            })
+            && *self.owners == *seen.owners
     }
 
     /// Returns whether the object has this finalizer.
     pub fn has(&self, finalizer: &str) -> bool {
         self.finalizers.iter().any(|each| **each == *finalizer)
-    }
-}
-
-// === impl OwnerRef ===
-
-impl From<&OwnerReference> for OwnerRef {
-    fn from(reference: &OwnerReference) -> Self {
-        Self {
-            api_version: reference.api_version.as_str().into(),
-            kind: reference.kind.as_str().into(),
-            name: reference.name.as_str().into(),
-            uid: reference.uid.as_str().into(),
-            controller: reference.controller == Some(true),
-            block_owner_deletion: reference.block_owner_deletion == Some(true),
-        }
-    }
-}
-
-impl OwnerRef {
-    /// Returns the owner reference as JSON.
-    pub fn document(&self) -> Value {
-        let mut document = json!({
-            "apiVersion": &*self.api_version,
-            "kind": &*self.kind,
-            "name": &*self.name,
-            "uid": &*self.uid,
-        });
-        for (field, set) in
-            [("controller", self.controller), ("blockOwnerDeletion", self.block_owner_deletion)]
-        {
-            if set {
-                document[field] = true.into();
-            }
-        }
-        document
     }
 }
 
