@@ -34,26 +34,6 @@ const STALE_CACHE_RETRY_SECONDS: i64 = 1;
 /// ResourceQuota controller.
 pub struct ResourceQuotaController;
 
-/// Input of [`reconcile`].
-pub struct ResourceQuotaInput<'a> {
-    /// ResourceQuota.
-    pub quota: &'a ResourceQuota,
-    /// Pods of its namespace.
-    pub pods: Vec<Arc<Pod>>,
-    /// Services of its namespace.
-    pub services: Vec<Arc<Service>>,
-    /// PersistentVolumeClaims of its namespace.
-    pub claims: Vec<Arc<PersistentVolumeClaim>>,
-    /// ResourceClaims of its namespace.
-    pub resource_claims: Vec<Arc<ResourceClaim>>,
-    /// Returns the DeviceClass with a name, or null.
-    pub device_class: &'a dyn Fn(&str) -> Value,
-    /// All resources that the API server serves.
-    pub resources: &'a [RestMapping],
-    /// Returns the number of objects of a resource in its namespace.
-    pub count: &'a dyn Fn(&RestMapping) -> usize,
-}
-
 /// JSON and revision of a cached object.
 struct CachedObject {
     document: Value,
@@ -88,22 +68,8 @@ impl Controller for ResourceQuotaController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let Some(quota) = cache.get::<ResourceQuota>(key) else { return Plan::default() };
-        let ns = &*key.namespace;
-        let resources: Vec<RestMapping> = cache.resources().by_kind.values().cloned().collect();
-        let input = ResourceQuotaInput {
-            quota,
-            pods: cache.in_namespace(ns).cloned().collect(),
-            services: cache.in_namespace(ns).cloned().collect(),
-            claims: cache.in_namespace(ns).cloned().collect(),
-            resource_claims: cache.in_namespace(ns).cloned().collect(),
-            device_class: &|name| {
-                cache.named::<DeviceClass>("", name).map(|it| to_json(it.as_ref())).unwrap_or_default()
-            },
-            resources: &resources,
-            count: &|resource| cache.count(resource, ns),
-        };
-        reconcile(&input, cx.live_reads, cx.now)
+        let quota = cache.get::<ResourceQuota>(key).filter(|quota| !quota.is_terminating());
+        quota.map_or_else(Plan::default, |quota| reconcile(cache, quota, cx.live_reads, cx.now))
     }
 }
 
@@ -147,23 +113,25 @@ fn quota_resource(resource: &RestMapping) -> QuotaResource<'_> {
 }
 
 /// Reconciles a quota.
-fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults, now: Timestamp) -> Plan {
+fn reconcile(
+    cache: &Cache,
+    quota: &ResourceQuota,
+    live_read_results: &LiveReadResults,
+    now: Timestamp,
+) -> Plan {
     let mut plan = Plan::default();
-    if input.quota.is_terminating() {
-        return plan;
-    }
-    let document = to_json(input.quota);
+    let ns = quota.namespace();
+    let document = to_json(quota);
     let hard = quota::amounts(&document["spec"]["hard"]);
     // `stored` is the quota as last written to status; `wanted` uses the current spec.hard.
     let stored = Quota::of(&document);
     let wanted = Quota { hard: hard.clone(), ..stored.clone() };
-    let resources = limited_resources(input, &hard);
-    let caches = CachedUsage::of(input, &resources);
+    let resources = limited_resources(cache, &hard);
+    let caches = CachedUsage::of(cache, ns, &resources);
     let used = caches.used(&wanted, &resources, now);
     let is_reduced = |name: &String| stored.used.get(name).is_none_or(|before| used[name] < *before);
     let reduced: BTreeSet<&String> = used.keys().filter(|name| is_reduced(name)).collect();
     let to_verify = resources.iter().filter(|(_, names)| names.iter().any(|name| reduced.contains(name)));
-    let ns = input.quota.namespace();
     let live_reads: Vec<LiveRead> =
         to_verify.map(|(resource, _)| LiveRead::List((*resource).clone(), ns.to_owned())).collect();
     let missing: Vec<LiveRead> =
@@ -184,23 +152,20 @@ fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults
         && let Some(change) = diff(&old_status, &new_status)
     {
         let body = json!({"status": change});
-        plan.push_sequential(status_patch::<ResourceQuota>(&input.quota.metadata, body));
+        plan.push_sequential(status_patch::<ResourceQuota>(&quota.metadata, body));
     }
     plan
 }
 
 /// Returns the resources that the quota limits, each with the names of its limits.
-fn limited_resources<'a>(
-    input: &ResourceQuotaInput<'a>,
-    hard: &ResourceList,
-) -> Vec<(&'a RestMapping, Vec<String>)> {
+fn limited_resources<'a>(cache: &Cache<'a>, hard: &ResourceList) -> Vec<(&'a RestMapping, Vec<String>)> {
     let limits = |resource: &'a RestMapping| {
         let names: Vec<String> =
             hard.keys().filter(|name| quota_resource(resource).counts_as(name)).cloned().collect();
         (resource.namespaced && !names.is_empty()).then_some((resource, names))
     };
     let mut limited: Vec<(&RestMapping, Vec<String>)> = Vec::new();
-    for (resource, names) in input.resources.iter().filter_map(limits) {
+    for (resource, names) in cache.resources().by_kind.values().filter_map(limits) {
         // A resource that is served in several versions counts once.
         if !limited.iter().any(|(known, _)| quota_resource(known) == quota_resource(resource)) {
             limited.push((resource, names));
@@ -212,32 +177,28 @@ fn limited_resources<'a>(
 /// Cached objects of the quota's namespace.
 struct CachedUsage<'a> {
     /// Objects by group and plural name, and by uid; only of resources whose usage depends on the content.
-    objects: BTreeMap<(&'static str, &'static str), BTreeMap<String, CachedObject>>,
-    count: &'a dyn Fn(&RestMapping) -> usize,
-    device_class: &'a dyn Fn(&str) -> Value,
+    objects: BTreeMap<(&'a str, &'a str), BTreeMap<String, CachedObject>>,
+    cache: &'a Cache<'a>,
+    namespace: &'a str,
 }
 
 // === impl CachedUsage ===
 
 impl<'a> CachedUsage<'a> {
-    fn of(input: &ResourceQuotaInput<'a>, resources: &[(&RestMapping, Vec<String>)]) -> Self {
-        let is_limited = |group: &str, plural: &str| {
-            resources.iter().any(|(resource, _)| quota_resource(resource) == QuotaResource { group, plural })
-        };
+    fn of(cache: &'a Cache<'a>, namespace: &'a str, resources: &[(&'a RestMapping, Vec<String>)]) -> Self {
         let mut objects = BTreeMap::new();
-        if is_limited("", "pods") {
-            objects.insert(("", "pods"), cached_objects(&input.pods));
+        for &(resource, _) in resources {
+            let QuotaResource { group, plural } = quota_resource(resource);
+            let cached = match (group, plural) {
+                ("", "pods") => cached_objects::<Pod>(cache, namespace),
+                ("", "services") => cached_objects::<Service>(cache, namespace),
+                ("", "persistentvolumeclaims") => cached_objects::<PersistentVolumeClaim>(cache, namespace),
+                ("resource.k8s.io", "resourceclaims") => cached_objects::<ResourceClaim>(cache, namespace),
+                _ => continue,
+            };
+            objects.insert((group, plural), cached);
         }
-        if is_limited("", "services") {
-            objects.insert(("", "services"), cached_objects(&input.services));
-        }
-        if is_limited("", "persistentvolumeclaims") {
-            objects.insert(("", "persistentvolumeclaims"), cached_objects(&input.claims));
-        }
-        if is_limited("resource.k8s.io", "resourceclaims") {
-            objects.insert(("resource.k8s.io", "resourceclaims"), cached_objects(&input.resource_claims));
-        }
-        Self { objects, count: input.count, device_class: input.device_class }
+        Self { objects, cache, namespace }
     }
 
     fn objects(&self, resource: &RestMapping) -> Option<&BTreeMap<String, CachedObject>> {
@@ -262,7 +223,7 @@ impl<'a> CachedUsage<'a> {
             let kind = quota_resource(resource);
             let Some(objects) = self.objects(resource) else {
                 if quota.scopes.is_empty() {
-                    let count = i64::try_from((self.count)(resource)).unwrap_or(i64::MAX);
+                    let count = i64::try_from(self.cache.count(resource, self.namespace)).unwrap_or(i64::MAX);
                     let count = api::quantity::Quantity::from_value(count, Default::default());
                     used.extend(names.iter().map(|name| (name.clone(), count)));
                 }
@@ -272,7 +233,8 @@ impl<'a> CachedUsage<'a> {
                 let mut usage = kind.usage(&object.document, now);
                 if (kind.group, kind.plural) == ("resource.k8s.io", "resourceclaims") {
                     let pod = |name: &str| self.pod(name).cloned().unwrap_or_default();
-                    quota::add_extended_resources(&object.document, self.device_class, &pod, now, &mut usage);
+                    let class = |name: &str| to_json(&self.cache.named::<DeviceClass>("", name));
+                    quota::add_extended_resources(&object.document, &class, &pod, now, &mut usage);
                 }
                 let usage = usage.into_iter().filter(|(name, _)| names.contains(name)).collect();
                 quota::add(&mut used, &usage);
@@ -293,7 +255,7 @@ impl<'a> CachedUsage<'a> {
                 let cached = objects.get(meta.uid());
                 cached.is_some_and(|cached| cached.revision >= meta.revision().unwrap_or(0))
             }),
-            None => live.len() <= (self.count)(resource),
+            None => live.len() <= self.cache.count(resource, self.namespace),
         }
     }
 
@@ -306,13 +268,13 @@ impl<'a> CachedUsage<'a> {
     }
 }
 
-fn cached_objects<K: TypedObject>(objects: &[Arc<K>]) -> BTreeMap<String, CachedObject> {
+fn cached_objects<K: TypedObject>(cache: &Cache, namespace: &str) -> BTreeMap<String, CachedObject> {
     let to_entry = |object: &Arc<K>| {
         let meta: &ObjectMeta = object.metadata();
         let cached = CachedObject { document: to_json(&**object), revision: meta.revision().unwrap_or(0) };
         (meta.uid().to_owned(), cached)
     };
-    objects.iter().map(to_entry).collect()
+    cache.in_namespace::<K>(namespace).map(to_entry).collect()
 }
 
 #[cfg(test)]

@@ -1,3 +1,6 @@
+use client_core::reflector::CacheChange;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use serde_json::json;
 
 use super::*;
@@ -133,28 +136,31 @@ fn usage_is_reduced_only_if_a_live_list_confirms_the_cache() {
     .expect("a quota");
     let typed = |name: &str, revision: u64| -> Arc<Pod> {
         let mut pod = pod(name, "1");
+        pod["metadata"]["namespace"] = "default".into();
         pod["metadata"]["uid"] = name.into();
         pod["metadata"]["resourceVersion"] = revision.to_string().into();
         Arc::new(serde_json::from_value(pod).expect("a pod"))
     };
-    let resources = [resource("", "Pod", "pods")];
-    let input = ResourceQuotaInput {
-        quota: &stored,
-        pods: vec![typed("a", 5)],
-        services: Vec::new(),
-        claims: Vec::new(),
-        resource_claims: Vec::new(),
-        device_class: &|_| Value::Null,
-        resources: &resources,
-        count: &|_| 1,
+    let cluster = cluster();
+    let _ = cluster.manager.update(cluster.now, |cache| {
+        cache.apply(CacheChange::Applied { new: Arc::new(stored), old: None });
+        cache.apply(CacheChange::Applied { new: typed("a", 5), old: None });
+    });
+    let index = cluster.manager.controllers().iter().position(|it| it.name == ResourceQuotaController::NAME);
+    let plan_with = |live_reads: &LiveReadResults| {
+        let mut rng = StdRng::seed_from_u64(1);
+        let now = cluster.now;
+        let mut cx = Context { now, moment: Duration::ZERO, rng: &mut rng, live_reads, failure: None };
+        cluster.manager.plan(index.expect("the controller"), &Key::new("default", "q"), &mut cx)
     };
-    let live_read = LiveRead::List(resources[0].clone(), "default".to_owned());
-    let first_plan = reconcile(&input, &LiveReadResults::new(), Timestamp::UNIX_EPOCH);
+
+    let live_read = LiveRead::List(resource("", "Pod", "pods"), "default".to_owned());
+    let first_plan = plan_with(&LiveReadResults::new());
     assert_eq!(first_plan.live_reads, std::slice::from_ref(&live_read));
     let check = |live: &[(&str, u64)], writes: bool| {
         let live = live.iter().map(|(name, revision)| typed(name, *revision).metadata.clone()).collect();
         let live_read_results = LiveReadResults::from([(live_read.clone(), LiveReadResult::Listed(live))]);
-        let plan = reconcile(&input, &live_read_results, Timestamp::UNIX_EPOCH);
+        let plan = plan_with(&live_read_results);
         assert_eq!((plan.is_empty(), plan.requeue_at.is_some()), (!writes, !writes));
     };
     check(&[("a", 5), ("b", 8)], false);
