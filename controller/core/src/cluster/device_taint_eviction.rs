@@ -20,7 +20,7 @@ use super::taint_eviction::add_disruption_target;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, delete};
+use crate::framework::plan::{EventInfo, Plan, delete};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 
@@ -147,7 +147,7 @@ fn evict(cache: &Cache, claim: &ResourceClaim, cx: &Context, plan: &mut Plan) {
         conditions.push(add_disruption_target(pod, "DeletionByDeviceTaintManager", message, cx.now));
         let message =
             format!("Marking for deletion: a device of ResourceClaim {} has a NoExecute taint", claim.name());
-        let event = EventInfo::normal(&InvolvedObject::of(pod), "DeviceTaintManagerEviction", message);
+        let event = EventInfo::normal(pod, "DeviceTaintManagerEviction", message);
         deletions.push(delete::<Pod>(&pod.metadata).on_success(event));
     }
     plan.push_parallel(conditions);

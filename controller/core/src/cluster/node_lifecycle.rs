@@ -26,7 +26,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::node::lifecycle_state;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, patch_with_uid};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, patch_with_uid};
 use crate::framework::settings::ControllerSettings;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::PatchType;
@@ -117,7 +117,7 @@ fn reconcile(node: &Node, pods: &[&Arc<Pod>], tracker: &mut NodeHealthTracker, n
 
     if tracker.update_readiness(node.name(), ready == "True") {
         let message = format!("Node {} status is now: NodeNotReady", node.name());
-        plan.events.push(EventInfo::normal(&InvolvedObject::of(node), "NodeNotReady", message));
+        plan.events.push(EventInfo::normal(node, "NodeNotReady", message));
     }
 
     // Decide on the taints. The one that evicts pods is rate limited.
@@ -177,12 +177,11 @@ fn eviction_withheld(node: &Node, denial: Denial, is_unresponsive: bool) -> Opti
         Denial::NotAssessed | Denial::RateLimit => return None,
     };
 
-    let object = InvolvedObject::of(node);
     let message = format!("Pods of node {} are not evicted yet: {why}", node.name());
     Some(if is_unresponsive {
-        EventInfo::warning(&object, "EvictionWithheld", message)
+        EventInfo::warning(node, "EvictionWithheld", message)
     } else {
-        EventInfo::normal(&object, "EvictionWithheld", message)
+        EventInfo::normal(node, "EvictionWithheld", message)
     })
 }
 
@@ -220,7 +219,7 @@ fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
 fn set_pod_not_ready(pod: &Pod, now: Timestamp) -> PlannedWrite {
     let not_ready = PodCondition { type_: "Ready".into(), status: "False".into(), ..PodCondition::default() };
     let body = json!({"status": {"conditions": [not_ready.replacing(pod.condition("Ready"), now)]}});
-    let event = EventInfo::warning(&InvolvedObject::of(pod), "NodeNotReady", "Node is not ready");
+    let event = EventInfo::warning(pod, "NodeNotReady", "Node is not ready");
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
         .on_success(event)
         .ignore_missing_or_existing()

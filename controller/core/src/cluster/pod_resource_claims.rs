@@ -16,8 +16,7 @@ use serde_json::json;
 use crate::framework::cache::{Cache, Key, resource_claim_reference};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create, patch_with_uid,
-    status_patch,
+    EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, create, patch_with_uid, status_patch,
 };
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -118,7 +117,7 @@ fn generate(
 ) -> Option<PlannedWrite> {
     let failure = |why: &str| {
         let message = format!("PodResourceClaim {}: {why}", used.entry);
-        EventInfo::warning(&InvolvedObject::of(pod), "FailedResourceClaimCreation", message)
+        EventInfo::warning(pod, "FailedResourceClaimCreation", message)
     };
     let name = used.template?;
     let Some(template) = cache.named::<ResourceClaimTemplate>(pod.namespace(), name) else {

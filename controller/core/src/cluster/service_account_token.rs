@@ -104,8 +104,7 @@ impl TokenController {
             return;
         }
         let body = json!({"metadata": {"annotations": {ACCOUNT_UID: account_uid}}, "data": data});
-        let failure =
-            EventInfo::warning(&InvolvedObject::of(secret), "FailedUpdate", "Cannot fill the Secret: ");
+        let failure = EventInfo::warning(secret, "FailedUpdate", "Cannot fill the Secret: ");
         plan.push_sequential(
             merge_patch_at_revision::<Secret>(&secret.metadata, None, body).on_failure(failure),
         );

@@ -138,6 +138,12 @@ pub struct InvolvedObject {
     pub resource_version: String,
 }
 
+/// What an event can be about: an object, or the reference to one.
+pub trait EventSubject {
+    /// Returns the reference.
+    fn involved_object(&self) -> InvolvedObject;
+}
+
 /// Failure of the previous attempt at the same key. Controllers turn it into a condition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReconcileFailure {
@@ -252,13 +258,13 @@ impl LivePrecondition {
 
 impl EventInfo {
     /// Creates an event of type `Normal`.
-    pub fn normal(regarding: &InvolvedObject, reason: &'static str, message: impl Into<String>) -> Self {
-        EventInfo { regarding: regarding.clone(), warning: false, reason, message: message.into() }
+    pub fn normal(regarding: &impl EventSubject, reason: &'static str, message: impl Into<String>) -> Self {
+        EventInfo { regarding: regarding.involved_object(), warning: false, reason, message: message.into() }
     }
 
     /// Creates an event of type `Warning`.
-    pub fn warning(regarding: &InvolvedObject, reason: &'static str, message: impl Into<String>) -> Self {
-        EventInfo { regarding: regarding.clone(), warning: true, reason, message: message.into() }
+    pub fn warning(regarding: &impl EventSubject, reason: &'static str, message: impl Into<String>) -> Self {
+        EventInfo { regarding: regarding.involved_object(), warning: true, reason, message: message.into() }
     }
 }
 
@@ -276,6 +282,18 @@ impl InvolvedObject {
             uid: meta.uid().to_owned(),
             resource_version: meta.resource_version().to_owned(),
         }
+    }
+}
+
+impl EventSubject for InvolvedObject {
+    fn involved_object(&self) -> InvolvedObject {
+        self.clone()
+    }
+}
+
+impl<K: TypedObject> EventSubject for K {
+    fn involved_object(&self) -> InvolvedObject {
+        InvolvedObject::of(self)
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create};
+use crate::framework::plan::{EventInfo, Plan, create};
 use crate::framework::watches::Watches;
 
 const NAMESPACE: &str = "kube-system";
@@ -45,7 +45,7 @@ impl Controller for DnsServiceController {
             default.into_iter().flat_map(|it| ranges(it)).filter_map(dns_address).collect();
         let Some(primary) = addresses.first() else { return plan };
         let mut warn = |service: &Service, message: String| {
-            plan.events.push(EventInfo::warning(&InvolvedObject::of(service), "DNSAddressConflict", message));
+            plan.events.push(EventInfo::warning(service, "DNSAddressConflict", message));
         };
         if let Some(service) = cache.named::<Service>(NAMESPACE, SERVICE) {
             if let Some(address) = addresses.iter().find(|ip| !cluster_ips(service).any(|own| own == **ip)) {

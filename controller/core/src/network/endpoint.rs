@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, Plan, create, delete, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 use crate::network::service_endpoints::{
     TargetPort, address_of_family, affects_endpoints, families, hostname, inherited_labels, is_headless,
@@ -81,10 +81,9 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
             },
             "subsets": to_json(&subsets),
         });
-        let subject = InvolvedObject::of(service);
         let message =
             format!("Failed to create endpoint for service {}/{}: ", service.namespace(), service.name());
-        let failed = EventInfo::warning(&subject, "FailedToCreateEndpoint", message);
+        let failed = EventInfo::warning(service, "FailedToCreateEndpoint", message);
         plan.push_sequential(create::<Endpoints>(Some(service.namespace()), document).on_failure(failed));
         return plan;
     };

@@ -31,7 +31,7 @@ use self::assignment::{Assignment, Request};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, status_patch};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, status_patch};
 use crate::framework::settings::{ControllerSettings, LoadBalancerOptions};
 use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
@@ -108,12 +108,11 @@ impl Controller for LoadBalancerController {
         drop(allocations);
 
         let condition = condition(service, &assignment, cx.now);
-        let subject = InvolvedObject::of(service);
         let event = if assignment.problems.is_empty() {
-            EventInfo::normal(&subject, "EnsuredLoadBalancer", "Ensured load balancer")
+            EventInfo::normal(service, "EnsuredLoadBalancer", "Ensured load balancer")
         } else {
             plan.requeue_at(after(cx.now, RETRY_SECONDS));
-            EventInfo::warning(&subject, "SyncLoadBalancerFailed", condition.message.clone())
+            EventInfo::warning(service, "SyncLoadBalancerFailed", condition.message.clone())
         };
         let desired = desired_ingress(&assignment, source);
         let has_changed = ready_condition(service) != Some(&condition);

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, Plan, merge_patch_at_revision};
 use crate::framework::settings::ControllerSettings;
 use crate::framework::settings::cidr_set::CidrSet;
 use crate::framework::watches::{Change, Watches};
@@ -169,14 +169,13 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
     if node.is_terminating() || allocators.is_empty() {
         return plan;
     }
-    let subject = InvolvedObject::of(node);
     if !pod_cidrs(node).is_empty() {
         if let Some(conflict) = conflict(node, allocators) {
             let cidr = pod_cidrs(node).join(",");
             let message = format!(
                 "Pod CIDR {cidr} cannot be used: {conflict}. Delete the Node object and restart its agent to get another one"
             );
-            plan.events.push(EventInfo::warning(&subject, "CIDRNotAvailable", message));
+            plan.events.push(EventInfo::warning(node, "CIDRNotAvailable", message));
         }
         return plan;
     }
@@ -185,7 +184,7 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
         Some(subnets) => {
             let body = json!({"spec": {"podCIDR": subnets.first(), "podCIDRs": subnets}});
             let message = format!("Node {} status is now: CIDRAssignmentFailed", node.name());
-            let failed = EventInfo::normal(&subject, "CIDRAssignmentFailed", message);
+            let failed = EventInfo::normal(node, "CIDRAssignmentFailed", message);
             plan.push_sequential(
                 merge_patch_at_revision::<Node>(&node.metadata, None, body).on_failure(failed),
             );
@@ -199,7 +198,7 @@ fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
                 node.name(),
                 sizes.collect::<Vec<_>>().join(", ")
             );
-            plan.events.push(EventInfo::warning(&subject, "CIDRNotAvailable", message));
+            plan.events.push(EventInfo::warning(node, "CIDRNotAvailable", message));
         }
     }
     plan

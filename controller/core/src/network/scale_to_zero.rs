@@ -28,7 +28,7 @@ use self::gateways::Gateways;
 use self::target::{Target, is_available, selects};
 use crate::framework::cache::{Cache, Key, keys_in_namespace};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::time::{ClockSteps, after};
 use crate::framework::watches::{Change, Watches};
 use crate::network::endpoint_slice::SERVICE_NAME;
@@ -162,10 +162,9 @@ fn scale_up(deployment: &Deployment, why: &str) -> PlannedWrite {
     };
 
     body["spec"] = json!({"replicas": replicas});
-    let regarding = InvolvedObject::of(deployment);
     merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body)
-        .on_success(EventInfo::normal(&regarding, "ScaledFromZero", format!("Scaled to {replicas}: {why}")))
-        .on_failure(EventInfo::warning(&regarding, "FailedScaleFromZero", "Cannot scale up: "))
+        .on_success(EventInfo::normal(deployment, "ScaledFromZero", format!("Scaled to {replicas}: {why}")))
+        .on_failure(EventInfo::warning(deployment, "FailedScaleFromZero", "Cannot scale up: "))
 }
 
 // === impl Reconciler ===
@@ -248,11 +247,10 @@ impl Reconciler<'_> {
             json!(ScaledToZero { replicas: deployment.spec.replicas.unwrap_or(1), service }).to_string();
         let body = json!({"metadata": {"annotations": {SCALED_TO_ZERO: record}}, "spec": {"replicas": 0}});
 
-        let regarding = InvolvedObject::of(deployment);
         self.plan.push_sequential(
             merge_patch_at_revision::<Deployment>(&deployment.metadata, None, body)
-                .on_success(EventInfo::normal(&regarding, "ScaledToZero", message))
-                .on_failure(EventInfo::warning(&regarding, "FailedScaleToZero", "Cannot scale down: ")),
+                .on_success(EventInfo::normal(deployment, "ScaledToZero", message))
+                .on_failure(EventInfo::warning(deployment, "FailedScaleToZero", "Cannot scale down: ")),
         );
     }
 
@@ -287,10 +285,6 @@ impl Reconciler<'_> {
 
     fn warn(&mut self, problem: &str) {
         let message = format!("Annotation {IDLE_AFTER} is ignored: {problem}");
-        self.plan.events.push(EventInfo::warning(
-            &InvolvedObject::of(self.service),
-            "CannotScaleToZero",
-            message,
-        ));
+        self.plan.events.push(EventInfo::warning(self.service, "CannotScaleToZero", message));
     }
 }

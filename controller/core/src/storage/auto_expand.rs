@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, Plan, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 
 /// Controller of the annotation `orlop.dev/auto-expand`.
@@ -35,7 +35,6 @@ impl Controller for AutoExpandController {
         let capacity = storage::storage_bytes(claim.status.as_ref().and_then(|it| it.capacity.as_ref()));
         let bytes = storage::requested_bytes(claim).max(capacity).saturating_mul(2);
         let size = Quantity::from_value(bytes, QuantityFormat::BinarySi).to_string();
-        let regarding = InvolvedObject::of(claim);
         let done = format!("Requested {size}, because the volume is at least {THRESHOLD_PERCENT}% full");
         let failed = format!(
             "The volume is at least {THRESHOLD_PERCENT}% full, but its request cannot grow to {size}: "
@@ -43,8 +42,8 @@ impl Controller for AutoExpandController {
         let body = json!({"spec": {"resources": {"requests": {"storage": size}}}});
         plan.push_sequential(
             merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body)
-                .on_success(EventInfo::normal(&regarding, "AutoExpand", done))
-                .on_failure(EventInfo::warning(&regarding, "AutoExpandFailed", failed)),
+                .on_success(EventInfo::normal(claim, "AutoExpand", done))
+                .on_failure(EventInfo::warning(claim, "AutoExpandFailed", failed)),
         );
         plan
     }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create};
+use crate::framework::plan::{EventInfo, Plan, create};
 use crate::framework::watches::Watches;
 
 /// Controller that creates the claims of ephemeral volumes.
@@ -48,7 +48,7 @@ impl Controller for EphemeralVolumeController {
             };
             let failure = |why: &str| {
                 let message = format!("ephemeral volume {}: {why}", claim.volume.name);
-                EventInfo::warning(&InvolvedObject::of(pod), "FailedBinding", message)
+                EventInfo::warning(pod, "FailedBinding", message)
             };
             match cache.named::<PersistentVolumeClaim>(&key.namespace, &claim.name) {
                 Some(existing) if existing.is_controlled_by(pod.uid()) => {}

@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::framework::cache::{Cache, Key, keys_in_namespace};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
+use crate::framework::plan::{EventInfo, Plan};
 use crate::framework::watches::Watches;
 
 /// Controller that warns of several writers. A key stands for the Deployment and the DaemonSet with this name.
@@ -80,7 +80,7 @@ fn event<K: TypedObject + Serialize>(cache: &Cache, key: &Key) -> Option<EventIn
         let claim = cache.named::<PersistentVolumeClaim>(&key.namespace, claim);
         claim.is_some_and(|claim| is_read_write_once(claim_access_modes(claim)))
     })?;
-    Some(EventInfo::warning(&InvolvedObject::of(workload), "MultipleWriters", message))
+    Some(EventInfo::warning(workload, "MultipleWriters", message))
 }
 
 #[cfg(test)]

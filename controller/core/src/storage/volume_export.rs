@@ -24,9 +24,7 @@ use serde_json::{Value, json};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{
-    EventInfo, InvolvedObject, Plan, create, delete, delete_with, merge_patch_at_revision,
-};
+use crate::framework::plan::{EventInfo, Plan, create, delete, delete_with, merge_patch_at_revision};
 use crate::framework::watches::{Change, Watches};
 use crate::storage::binding::claim_of;
 
@@ -258,7 +256,7 @@ impl<'a> Reconciler<'a> {
         let namespace = self.claim.namespace();
         let Some(pod) = self.cache.named::<Pod>(namespace, &self.name) else {
             let message = "Cannot create the pod that serves the volume to other nodes: ";
-            let failure = EventInfo::warning(&InvolvedObject::of(self.claim), "FailedCreate", message);
+            let failure = EventInfo::warning(self.claim, "FailedCreate", message);
             self.plan
                 .push_sequential(create::<Pod>(Some(namespace), self.server_document()).on_failure(failure));
             return None;

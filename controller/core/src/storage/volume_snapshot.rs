@@ -21,8 +21,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff;
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, merge_patch_at_revision, set_finalizer,
-    status_patch,
+    EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision, set_finalizer, status_patch,
 };
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
@@ -227,11 +226,10 @@ fn copy_status(
     }
 
     let write = patch_status(snapshot, diff(snapshot.status(), &status)?);
-    let subject = InvolvedObject::of(snapshot);
     Some(match status["error"]["message"].as_str() {
-        Some(why) => write.on_success(EventInfo::warning(&subject, "SnapshotCreationFailed", why)),
+        Some(why) => write.on_success(EventInfo::warning(snapshot, "SnapshotCreationFailed", why)),
         None if is_ready => {
-            write.on_success(EventInfo::normal(&subject, "SnapshotReady", "The snapshot is ready to use"))
+            write.on_success(EventInfo::normal(snapshot, "SnapshotReady", "The snapshot is ready to use"))
         }
         None => write,
     })
@@ -244,7 +242,7 @@ fn fail(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedW
     let stored = snapshot.status()["error"]["message"].as_str();
     stored.is_none_or(|stored| stored.starts_with(DRIVER) && stored != message).then(|| {
         patch_status(snapshot, json!({"readyToUse": false, "error": status_error(&message, now)}))
-            .on_success(EventInfo::warning(&InvolvedObject::of(snapshot), "SnapshotCreationFailed", why))
+            .on_success(EventInfo::warning(snapshot, "SnapshotCreationFailed", why))
     })
 }
 
@@ -258,8 +256,7 @@ fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option
         if let Some(claim) = restoring_claim(snapshot, cache).filter(|_| content.handle().is_some()) {
             let message =
                 format!("waiting until claim {:?} is restored from the snapshot, or deleted", claim.name());
-            let subject = InvolvedObject::of(snapshot);
-            plan.events.push(EventInfo::warning(&subject, "SnapshotDeletePending", message));
+            plan.events.push(EventInfo::warning(snapshot, "SnapshotDeletePending", message));
             return None;
         }
 

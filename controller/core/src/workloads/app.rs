@@ -41,7 +41,7 @@ use self::view::{Stage, View};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, status_patch};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, status_patch};
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::Watches;
 use crate::workloads::release_health::{CrashCounter, route_name};
@@ -295,22 +295,19 @@ fn write_status(app: &App, status: AppStatus, plan: &mut Plan) {
 
 /// Returns the event for the phase of the last revision.
 fn event(app: &App, status: &AppStatus) -> Option<EventInfo> {
-    let app = InvolvedObject::of(app);
     let last = status.revisions.last()?;
     let text = |text: &str| format!("revision {} {text}", last.number);
 
     Some(match (last.phase, &last.message) {
-        (Phase::Progressing, _) => EventInfo::normal(&app, "RolloutStarted", text("is being rolled out")),
-        (Phase::Observing, _) => {
-            EventInfo::normal(&app, "RolloutReady", text("is ready, and being observed"))
-        }
-        (Phase::Succeeded, None) => EventInfo::normal(&app, "RolloutSucceeded", text("has succeeded")),
+        (Phase::Progressing, _) => EventInfo::normal(app, "RolloutStarted", text("is being rolled out")),
+        (Phase::Observing, _) => EventInfo::normal(app, "RolloutReady", text("is ready, and being observed")),
+        (Phase::Succeeded, None) => EventInfo::normal(app, "RolloutSucceeded", text("has succeeded")),
         (Phase::Succeeded, Some(warning)) => {
-            EventInfo::warning(&app, "RolloutSucceeded", text(&format!("has succeeded, but {warning}")))
+            EventInfo::warning(app, "RolloutSucceeded", text(&format!("has succeeded, but {warning}")))
         }
-        (Phase::RollingBack, _) => EventInfo::warning(&app, "RollingBack", status.failure()?),
-        (Phase::RolledBack, _) => EventInfo::warning(&app, "RolledBack", status.failure()?),
-        (Phase::Failed, _) => EventInfo::warning(&app, "RolloutFailed", status.failure()?),
+        (Phase::RollingBack, _) => EventInfo::warning(app, "RollingBack", status.failure()?),
+        (Phase::RolledBack, _) => EventInfo::warning(app, "RolledBack", status.failure()?),
+        (Phase::Failed, _) => EventInfo::warning(app, "RolloutFailed", status.failure()?),
         (Phase::Superseded, _) => return None,
     })
 }

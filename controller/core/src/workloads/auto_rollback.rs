@@ -31,9 +31,7 @@ use serde_json::{Value, json};
 use self::rollout::Rollout;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{
-    EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision, status_patch,
-};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, merge_patch_at_revision, status_patch};
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, PatchType};
@@ -142,7 +140,7 @@ fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
         _ => None,
     };
     let report = rollout.report(&record, target.is_some());
-    let event = |reason| EventInfo::warning(&InvolvedObject::of(deployment), reason, report.2.clone());
+    let event = |reason| EventInfo::warning(deployment, reason, report.2.clone());
     if stored.as_ref() != Some(&record) {
         let write = write_record(rollout.set, Some(&record));
         plan.push_sequential(match &record.state {

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};
 
 use crate::framework::merge_patch::to_json;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete, patch_with_uid};
+use crate::framework::plan::{EventInfo, Plan, create, delete, patch_with_uid};
 use crate::framework::write::PatchType;
 
 /// Revisions of a workload.
@@ -85,11 +85,7 @@ impl<O: TypedObject> History<'_, O> {
             "data": data,
             "revision": newest.saturating_add(1),
         });
-        let failure = EventInfo::warning(
-            &InvolvedObject::of(owner),
-            "FailedCreate",
-            format!("Error creating revision {name}: "),
-        );
+        let failure = EventInfo::warning(owner, "FailedCreate", format!("Error creating revision {name}: "));
         plan.push_sequential(
             create::<ControllerRevision>(Some(owner.namespace()), document).on_failure(failure),
         );

@@ -139,7 +139,7 @@ fn observe(
             }
             None => ("MissingJob", format!("Active job went missing: {job_name}")),
         };
-        plan.events.push(EventInfo::normal(&InvolvedObject::of(cron_job), reason, message));
+        plan.events.push(EventInfo::normal(cron_job, reason, message));
         false
     });
     status.active = Some(active).filter(|active| !active.is_empty());
@@ -216,7 +216,7 @@ fn due_run(
     if schedule.times(earliest, now, &zone).nth(MAX_MISSED).is_some() {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        plan.events.push(EventInfo::warning(&InvolvedObject::of(cron_job), "TooManyMissedTimes", message));
+        plan.events.push(EventInfo::warning(cron_job, "TooManyMissedTimes", message));
     }
     Ok(Some(create_job(cron_job, due, &zone)))
 }
@@ -253,10 +253,9 @@ fn create_job(cron_job: &CronJob, time: Timestamp, zone: &TimeZone) -> PlannedWr
     if let Some(labels) = meta.labels {
         document["metadata"]["labels"] = json!(labels);
     }
-    let subject = InvolvedObject::of(cron_job);
     create::<Job>(Some(cron_job.namespace()), document)
-        .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("Created job {job_name}")))
-        .on_failure(EventInfo::warning(&subject, "FailedCreate", "Error creating job: "))
+        .on_success(EventInfo::normal(cron_job, "SuccessfulCreate", format!("Created job {job_name}")))
+        .on_failure(EventInfo::warning(cron_job, "FailedCreate", "Error creating job: "))
 }
 
 fn delete_job(job: &Job, subject: &InvolvedObject) -> PlannedWrite {

@@ -26,7 +26,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use self::node_eligibility::{NodeEligibility, NodeRequirements};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
+use crate::framework::plan::{EventInfo, Plan};
 use crate::framework::pod::requeue_until_available;
 use crate::framework::selector;
 use crate::framework::watches::{Change, Watches};
@@ -110,7 +110,7 @@ impl Controller for DaemonSetController {
         let mut plan = Plan::default();
         if selector::selects_all(&set.spec.selector) {
             let message = "This daemon set is selecting all pods. A non-empty selector is required.";
-            plan.events.push(EventInfo::warning(&InvolvedObject::of(set), "SelectingAll", message));
+            plan.events.push(EventInfo::warning(set, "SelectingAll", message));
             return plan;
         }
         if set.is_terminating() {

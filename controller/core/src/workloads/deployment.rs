@@ -24,7 +24,7 @@ use serde_json::json;
 use self::replica_sets::PlannedReplicaSets;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, patch_with_uid};
+use crate::framework::plan::{EventInfo, Plan, patch_with_uid};
 use crate::framework::selector;
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::{Change, Watches};
@@ -145,7 +145,7 @@ fn write_revision(deployment: &Deployment, sets: &PlannedReplicaSets, plan: &mut
 fn reject_empty_selector(deployment: &Deployment) -> Plan {
     let mut plan = Plan::default();
     let message = "This deployment is selecting all pods. A non-empty selector is required.";
-    let note = EventInfo::warning(&InvolvedObject::of(deployment), "SelectingAll", message);
+    let note = EventInfo::warning(deployment, "SelectingAll", message);
     plan.events.push(note);
     let mut next = deployment.status.clone().unwrap_or_default();
     if next.observed_generation < deployment.metadata.generation {

@@ -31,7 +31,7 @@ use self::replica_calculator::ReplicaCalculator;
 use self::status::{ABLE_TO_SCALE, SCALED_TO_ZERO, SCALING_ACTIVE, StatusUpdate};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite};
+use crate::framework::plan::{EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition};
@@ -196,7 +196,7 @@ impl<'a> Evaluation<'a> {
     }
 
     fn warn(&mut self, reason: &'static str, message: String) {
-        self.plan.events.push(EventInfo::warning(&InvolvedObject::of(self.autoscaler), reason, message));
+        self.plan.events.push(EventInfo::warning(self.autoscaler, reason, message));
     }
 
     fn read_scale(&self, cx: &Context) -> Result<ScaleTarget, Stop> {
@@ -333,10 +333,9 @@ impl<'a> Evaluation<'a> {
             kind: PatchType::Merge,
             body: json!({"spec": {"replicas": desired}}),
         });
-        let regarding = InvolvedObject::of(self.autoscaler);
         let message = format!("New size: {desired}; reason: {reason}");
-        let failed = EventInfo::warning(&regarding, "FailedRescale", format!("{message}; error: "));
-        let succeeded = EventInfo::normal(&regarding, "SuccessfulRescale", &message);
+        let failed = EventInfo::warning(self.autoscaler, "FailedRescale", format!("{message}; error: "));
+        let succeeded = EventInfo::normal(self.autoscaler, "SuccessfulRescale", &message);
         self.plan.push_sequential(write.on_success(succeeded).on_failure(failed));
         let message = format!("the HPA controller was able to update the target scale to {desired}");
         self.status.set(ABLE_TO_SCALE, true, "SucceededRescale", &message);

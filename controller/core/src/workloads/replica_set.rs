@@ -147,7 +147,7 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
             plan.events.extend(scaling.exempt.iter().map(|(pod, reason)| {
                 let pod = describe(&scaling_input, pod);
                 let message = format!("Pod {pod} is not replaced before it is evicted: {reason}");
-                EventInfo::warning(&InvolvedObject::of(owner), "ReplacementDelayed", message)
+                EventInfo::warning(owner, "ReplacementDelayed", message)
             }));
         }
     }

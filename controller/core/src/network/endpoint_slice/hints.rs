@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice, ForNode, ForZone};
 
 use super::{DesiredEndpoints, MANAGED_BY, MANAGER, ZONE};
-use crate::framework::plan::{EventInfo, InvolvedObject};
+use crate::framework::plan::EventInfo;
 use crate::network::service_endpoints::families;
 
 /// Annotation that enables Topology Aware Routing.
@@ -89,18 +89,17 @@ pub fn set_hints(
         return events;
     }
     let shares = zone_shares(nodes);
-    let subject = InvolvedObject::of(service);
     for family in families(service) {
         let mut endpoints = ready_endpoints(desired, &family);
         match shares.clone().and_then(|shares| set_zone_hints(&shares, &mut endpoints)) {
             Ok(()) if has_hints(slices, &family) => {}
             Ok(()) => {
                 let message = format!("Topology Aware Routing is enabled for {family}");
-                events.push(EventInfo::normal(&subject, "TopologyAwareHintsEnabled", message));
+                events.push(EventInfo::normal(service, "TopologyAwareHintsEnabled", message));
             }
             Err(safeguard) if has_hints(slices, &family) => {
                 let message = format!("Topology Aware Routing is disabled for {family}: {safeguard}");
-                events.push(EventInfo::warning(&subject, "TopologyAwareHintsDisabled", message));
+                events.push(EventInfo::warning(service, "TopologyAwareHintsDisabled", message));
             }
             Err(_) => {}
         }

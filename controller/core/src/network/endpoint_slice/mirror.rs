@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 
 use super::{DesiredEndpoint, DesiredEndpoints, DesiredSlices, MANAGED_BY, SERVICE_NAME, identity};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
+use crate::framework::plan::{EventInfo, Plan};
 use crate::network::service_endpoints::{TRIGGER_TIME, TargetPort, family_of};
 
 /// Value of the label `managed-by` of mirrored slices.
@@ -29,8 +29,7 @@ pub fn desired_slices(service: &Service, endpoints: Option<&Endpoints>, plan: &m
         let message = format!(
             "A max of {MAX_ADDRESSES} addresses can be mirrored to EndpointSlices per Endpoints subset. {skipped} addresses were skipped"
         );
-        let subject = InvolvedObject::of(endpoints);
-        plan.events.push(EventInfo::warning(&subject, "TooManyAddressesToMirror", message));
+        plan.events.push(EventInfo::warning(endpoints, "TooManyAddressesToMirror", message));
     }
     let mut labels = endpoints.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.into(), endpoints.name().into());

@@ -12,9 +12,7 @@ use serde_json::json;
 use super::{Need, needs_of};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
-use crate::framework::plan::{
-    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create,
-};
+use crate::framework::plan::{EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, create};
 use crate::framework::time::after;
 use crate::framework::write::RestMapping;
 
@@ -94,5 +92,5 @@ fn describe_users(waiting: &Need, needs: &[Need], nodes: &BTreeSet<&str>) -> Str
 
 fn failure(need: &Need, what: &str, why: &str) -> EventInfo {
     let message = format!("{what} for volume {:?}: {why}", need.volume.name());
-    EventInfo::warning(&InvolvedObject::of(need.pod), "FailedAttachVolume", message)
+    EventInfo::warning(need.pod, "FailedAttachVolume", message)
 }

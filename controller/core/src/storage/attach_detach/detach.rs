@@ -18,9 +18,7 @@ use serde_json::json;
 use super::{Need, needs_of, requires_attach};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
-use crate::framework::plan::{
-    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, delete, status_patch,
-};
+use crate::framework::plan::{EventInfo, LiveRead, LiveReadResult, Plan, delete, status_patch};
 use crate::framework::time::after;
 use crate::framework::write::ObjectRef;
 
@@ -132,11 +130,7 @@ fn report_attached(
         let volume = unique_volume_name(need.driver, need.handle);
         if !listed.contains(&*volume) {
             let message = format!("AttachVolume.Attach succeeded for volume {:?}", need.volume.name());
-            plan.events.push(EventInfo::normal(
-                &InvolvedObject::of(need.pod),
-                "SuccessfulAttachVolume",
-                message,
-            ));
+            plan.events.push(EventInfo::normal(need.pod, "SuccessfulAttachVolume", message));
         }
         attached.insert(volume);
     }

@@ -7,7 +7,7 @@ use api_typed::storage;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
 use super::node_work::{FINALIZER, NodeWork};
-use crate::framework::plan::{EventInfo, InvolvedObject, delete, set_finalizer};
+use crate::framework::plan::{EventInfo, delete, set_finalizer};
 
 /// Plans the next step for a volume that no cached claim is bound to.
 pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
@@ -38,7 +38,7 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
         None => return,
     };
     let message = format!("cannot delete the volume on node {}: {why}", work.name);
-    work.plan.events.push(EventInfo::warning(&InvolvedObject::of(volume), "VolumeFailedDelete", message));
+    work.plan.events.push(EventInfo::warning(volume, "VolumeFailedDelete", message));
 }
 
 /// Lets the deletion of a PersistentVolume finish, if it has begun.

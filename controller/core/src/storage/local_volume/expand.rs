@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 use serde_json::json;
 
 use super::node_work::{NodeWork, size_for, storage_list};
-use crate::framework::plan::{EventInfo, InvolvedObject, merge_patch_at_revision, status_patch};
+use crate::framework::plan::{EventInfo, merge_patch_at_revision, status_patch};
 
 /// State of an expansion in the status of a claim.
 struct Progress<'a> {
@@ -101,7 +101,7 @@ fn report(
         "allocatedResourceStatuses": {"storage": progress.status},
         "conditions": conditions,
     }});
-    let mut event = EventInfo::normal(&InvolvedObject::of(claim), progress.reason, progress.message);
+    let mut event = EventInfo::normal(claim, progress.reason, progress.message);
     event.warning = progress.reason == FAILED.reason;
     let write = status_patch::<PersistentVolumeClaim>(&claim.metadata, body);
     work.writes.push(write.on_success(event));

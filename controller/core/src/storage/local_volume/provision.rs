@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::node_work::{FINALIZER, NodeWork, size_for, storage_list};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::plan::{EventInfo, InvolvedObject, create, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, create, merge_patch_at_revision};
 use crate::framework::time::after;
 use crate::storage::binding::volume_of;
 use crate::storage::snapshot_state::bound_content;
@@ -50,7 +50,7 @@ pub(super) fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
 
 /// Returns the event that explains why a claim gets no volume.
 pub(super) fn failure(claim: &PersistentVolumeClaim, why: String) -> EventInfo {
-    EventInfo::warning(&InvolvedObject::of(claim), "ProvisioningFailed", why)
+    EventInfo::warning(claim, "ProvisioningFailed", why)
 }
 
 /// Plans the next step for a waiting claim whose selected node is that of `work`.
@@ -88,7 +88,7 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
                 message = format!("{message}; it is local, so all its pods run on node {}", work.name);
             }
             let write = create::<PersistentVolume>(None, volume_document(&name, claim, class, node))
-                .on_success(EventInfo::normal(&InvolvedObject::of(claim), "ProvisioningSucceeded", message))
+                .on_success(EventInfo::normal(claim, "ProvisioningSucceeded", message))
                 .on_failure(failure(claim, "cannot create the PersistentVolume".to_owned()));
             work.writes.push(write);
         }

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::node_work::NodeWork;
 use crate::framework::cache::Cache;
-use crate::framework::plan::{EventInfo, InvolvedObject, set_finalizer};
+use crate::framework::plan::{EventInfo, set_finalizer};
 use crate::framework::time::after;
 use crate::storage::snapshot_state::{fail_content, is_listing, is_released, patch_content_status};
 
@@ -146,15 +146,14 @@ fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) 
         None if work.node.is_some() => {}
         None => {
             let message = format!("node {} does not exist; delete {} there yourself", work.name, handle.file);
-            let event = EventInfo::warning(&InvolvedObject::of(content), "SnapshotDeleteError", message);
+            let event = EventInfo::warning(content, "SnapshotDeleteError", message);
             work.writes
                 .extend(set_finalizer(content, CONTENT_FINALIZER, false).map(|it| it.on_success(event)));
         }
         Some(Ok(())) => work.writes.extend(set_finalizer(content, CONTENT_FINALIZER, false)),
         Some(Err(why)) => {
             let message = format!("cannot delete the snapshot on node {}: {why}", work.name);
-            let subject = InvolvedObject::of(content);
-            work.plan.events.push(EventInfo::warning(&subject, "SnapshotDeleteError", message));
+            work.plan.events.push(EventInfo::warning(content, "SnapshotDeleteError", message));
         }
     }
 }

@@ -19,7 +19,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::time::after;
 
 /// Interval at which the event about a waiting claim is repeated, because events expire.
@@ -188,7 +188,7 @@ impl ClaimSync<'_> {
     fn set_lost(&mut self, reason: &'static str, message: &str) {
         if claim_phase(self.claim) != "Lost" {
             let status = json!({"phase": "Lost", "accessModes": null, "capacity": null, "currentVolumeAttributesClassName": null});
-            let event = EventInfo::warning(&InvolvedObject::of(self.claim), reason, message);
+            let event = EventInfo::warning(self.claim, reason, message);
             self.plan.push_finally(self.patch(Some("status"), json!({"status": status})).on_success(event));
         }
     }
@@ -253,11 +253,11 @@ impl ClaimSync<'_> {
     }
 
     fn inform(&mut self, reason: &'static str, message: String) {
-        self.plan.events.push(EventInfo::normal(&InvolvedObject::of(self.claim), reason, message));
+        self.plan.events.push(EventInfo::normal(self.claim, reason, message));
     }
 
     fn warn(&mut self, reason: &'static str, message: String) {
-        self.plan.events.push(EventInfo::warning(&InvolvedObject::of(self.claim), reason, message));
+        self.plan.events.push(EventInfo::warning(self.claim, reason, message));
     }
 }
 

@@ -11,8 +11,7 @@ use serde_json::json;
 use crate::framework::cache::Cache;
 use crate::framework::controller::Context;
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision,
-    status_patch,
+    EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision, status_patch,
 };
 use crate::framework::write::ObjectRef;
 
@@ -76,7 +75,7 @@ fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
         ),
         _ => return None,
     };
-    let event = EventInfo::warning(&InvolvedObject::of(volume), reason, message);
+    let event = EventInfo::warning(volume, reason, message);
     Some(set_phase(volume, "Failed", Some(message))?.on_success(event))
 }
 

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::kept;
 use crate::framework::cache::Cache;
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete};
 
 /// Reason of a failure: an object cannot be written.
 pub(super) const APPLY_FAILED: &str = "ApplyFailed";
@@ -187,11 +187,7 @@ pub(super) fn store_revision(cache: &Cache, app: &App, status: &AppStatus, plan:
     let object = json!({"metadata": metadata, "data": data, "revision": last.number});
     let message = format!("cannot create ControllerRevision/{}: ", last.name);
     let write = create::<ControllerRevision>(Some(app.namespace()), object).ignore_missing_or_existing();
-    plan.push_sequential(write.on_failure(EventInfo::warning(
-        &InvolvedObject::of(app),
-        "FailedCreate",
-        message,
-    )));
+    plan.push_sequential(write.on_failure(EventInfo::warning(app, "FailedCreate", message)));
 }
 
 /// Returns the deletions of the ControllerRevisions that the status does not name.

@@ -10,7 +10,7 @@ use super::history;
 use super::live::Live;
 use super::start_times::Starts;
 use crate::framework::cache::Cache;
-use crate::framework::plan::{EventInfo, InvolvedObject, LiveReadResults, PlannedWrite};
+use crate::framework::plan::{EventInfo, LiveReadResults, PlannedWrite};
 
 /// Stage of the target revision, which decides which objects the controller writes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -93,11 +93,7 @@ impl View<'_> {
 
     /// Adds the event for the failure of a write.
     pub fn reported(&self, write: PlannedWrite, reason: &'static str, action: &str) -> PlannedWrite {
-        write.on_failure(EventInfo::warning(
-            &InvolvedObject::of(self.app),
-            reason,
-            format!("cannot {action}: "),
-        ))
+        write.on_failure(EventInfo::warning(self.app, reason, format!("cannot {action}: ")))
     }
 
     /// Makes a write that creates or adopts an object depend on the App. The cache may not show its deletion yet.

@@ -82,7 +82,6 @@ fn check_node_pods(
     plan: &mut Plan,
 ) {
     let set = state.set;
-    let subject = InvolvedObject::of(set);
     let mut running: Vec<&Arc<Pod>> = Vec::new();
     for pod in state.pods_on(node).iter().filter(|pod| !pod.is_terminating()) {
         let pod_description = format!("{}/{} on node {node}", pod.namespace(), pod.name());
@@ -90,14 +89,14 @@ fn check_node_pods(
             "Failed" => match backoffs.lock().may_replace(set.uid(), node, pod.uid(), state.now) {
                 Ok(()) => {
                     let message = format!("Found failed daemon pod {pod_description}, will try to kill it");
-                    plan.events.push(EventInfo::warning(&subject, "FailedDaemonPod", message));
+                    plan.events.push(EventInfo::warning(set, "FailedDaemonPod", message));
                     changes.delete.push(Arc::clone(pod));
                 }
                 Err(at) => plan.requeue_at(at),
             },
             "Succeeded" => {
                 let message = format!("Found succeeded daemon pod {pod_description}, will try to delete it");
-                plan.events.push(EventInfo::normal(&subject, "SucceededDaemonPod", message));
+                plan.events.push(EventInfo::normal(set, "SucceededDaemonPod", message));
                 changes.delete.push(Arc::clone(pod));
             }
             _ => running.push(pod),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::annotations;
 use crate::framework::cache::Cache;
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, patch_with_uid};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete, patch_with_uid};
 use crate::framework::write::PatchType;
 use crate::workloads::int_or_percent::{Round, scaled_value};
 
@@ -244,16 +244,15 @@ impl<'a> PlannedReplicaSets<'a> {
         annotations::record_sizes(&mut annotations, self.desired_replicas(), self.max_total_replicas());
         let replicas = self.new_replica_set_size();
         let new_set_document = self.new_set_document(&set_name, &hash, replicas, &annotations);
-        let subject = InvolvedObject::of(self.deployment);
         let mut action = create::<ReplicaSet>(Some(self.deployment.namespace()), new_set_document)
             .on_failure(EventInfo::warning(
-                &subject,
+                self.deployment,
                 "ReplicaSetCreateError",
                 format!("Failed to create new replica set \"{set_name}\": "),
             ));
         if replicas > 0 {
             let message = format!("Scaled up replica set {set_name} from 0 to {replicas}");
-            action = action.on_success(EventInfo::normal(&subject, "ScalingReplicaSet", message));
+            action = action.on_success(EventInfo::normal(self.deployment, "ScalingReplicaSet", message));
         }
         self.writes.push(action);
         let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
@@ -341,11 +340,7 @@ impl<'a> PlannedReplicaSets<'a> {
         if from != to {
             let direction = if from < to { "up" } else { "down" };
             let message = format!("Scaled {direction} replica set {} from {from} to {to}", set.name);
-            action = action.on_success(EventInfo::normal(
-                &InvolvedObject::of(self.deployment),
-                "ScalingReplicaSet",
-                message,
-            ));
+            action = action.on_success(EventInfo::normal(self.deployment, "ScalingReplicaSet", message));
         }
         self.writes.push(action);
         from != to

@@ -136,7 +136,7 @@ impl<'a> StatusUpdate<'a> {
             };
         self.set_condition(SUSPENDED, status, reason, message);
         self.next.start_time = start;
-        self.event = Some(EventInfo::normal(&InvolvedObject::of(job), event, message));
+        self.event = Some(EventInfo::normal(job, event, message));
     }
 
     fn set_condition(&mut self, kind: &str, status: &str, reason: &str, message: &str) {

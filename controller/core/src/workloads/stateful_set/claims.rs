@@ -9,9 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use serde_json::json;
 
 use super::SetState;
-use crate::framework::plan::{
-    EventInfo, InvolvedObject, Plan, PlannedWrite, create, merge_patch_at_revision,
-};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, merge_patch_at_revision};
 use crate::workloads::blocker::Blocker;
 
 /// Claim of one pod.
@@ -56,7 +54,6 @@ pub(super) fn blocker(state: &SetState, ordinal: i64) -> Option<Blocker> {
 pub(super) fn create_missing(state: &SetState, ordinal: i64) -> Vec<PlannedWrite> {
     let set = state.set;
     let write = |claim: Claim| {
-        let subject = InvolvedObject::of(set);
         let pod = format!("Pod {} in StatefulSet {}", state.pod_name(ordinal), set.name());
         let success = format!("Create Claim {} {pod} success", claim.name);
         let failure = format!("Create Claim {} for {pod} failed error: ", claim.name);
@@ -74,8 +71,8 @@ pub(super) fn create_missing(state: &SetState, ordinal: i64) -> Vec<PlannedWrite
             json!({"metadata": metadata, "spec": claim.template.spec}),
         )
         .ignore_missing_or_existing()
-        .on_success(EventInfo::normal(&subject, "SuccessfulCreate", success))
-        .on_failure(EventInfo::warning(&subject, "FailedCreate", failure))
+        .on_success(EventInfo::normal(set, "SuccessfulCreate", success))
+        .on_failure(EventInfo::warning(set, "FailedCreate", failure))
     };
     of_ordinal(state, ordinal).into_iter().filter(|claim| claim.stored.is_none()).map(write).collect()
 }
@@ -115,7 +112,6 @@ fn set_owner(
         (true, _) => Some(&of_set),
         _ => None,
     };
-    let subject = InvolvedObject::of(set);
     if let Some(other) = owners.iter().find(|owner| owner.controller == Some(true))
         && desired.take().is_some()
     {
@@ -125,14 +121,14 @@ fn set_owner(
             other.kind,
             other.name
         );
-        plan.events.push(EventInfo::warning(&subject, "ConflictingController", message));
+        plan.events.push(EventInfo::warning(set, "ConflictingController", message));
     }
     if managed == desired.as_slice() {
         return None;
     }
     owners.extend(desired);
     let failure = EventInfo::warning(
-        &subject,
+        set,
         "FailedUpdate",
         format!("Error setting the owner of claim {}: ", claim.name()),
     );

@@ -49,11 +49,10 @@ pub(super) fn create_pod(state: &SetState, ordinal: i64, is_current: bool) -> Re
         let source = PersistentVolumeClaimVolumeSource { claim_name: claim.name, read_only: None };
         volumes.insert(0, Volume { name, persistent_volume_claim: Some(source), ..Volume::default() });
     }
-    let subject = InvolvedObject::of(set);
     let action = format!("Create Pod {pod_name} in StatefulSet {}", set.name());
     Ok(create::<Pod>(Some(set.namespace()), pod_from_template(set, Some(&template), &pod_name))
-        .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("{action} successful")))
-        .on_failure(EventInfo::warning(&subject, "FailedCreate", format!("{action} failed error: "))))
+        .on_success(EventInfo::normal(set, "SuccessfulCreate", format!("{action} successful")))
+        .on_failure(EventInfo::warning(set, "FailedCreate", format!("{action} failed error: "))))
 }
 
 /// Returns the write that deletes a pod gracefully.

@@ -19,9 +19,7 @@ use super::served_class;
 use super::status::Problem;
 use crate::framework::cache::Cache;
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::plan::{
-    EventInfo, InvolvedObject, PlannedWrite, create, delete, merge_patch_at_revision,
-};
+use crate::framework::plan::{EventInfo, PlannedWrite, create, delete, merge_patch_at_revision};
 
 /// Label with the name of the Gateway, on all objects that are created for it (GEP-1762).
 const NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
@@ -115,7 +113,7 @@ pub fn sync_service(cache: &Cache, gateway: &Gateway, ports: &BTreeSet<u16>) -> 
         }
     };
     let message = "cannot write the Service that requests an address: ";
-    Some(write.on_failure(EventInfo::warning(&InvolvedObject::of(gateway), "FailedService", message)))
+    Some(write.on_failure(EventInfo::warning(gateway, "FailedService", message)))
 }
 
 /// Returns the writes that delete the Services of Gateways that Orlop no longer serves. Those of deleted Gateways are
