@@ -11,10 +11,12 @@ use serde_json::Value;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_listed};
+use crate::framework::plan::{
+    LiveRead, LiveReadResult, LiveReadResults, Plan, delete_listed, merge_patch_any,
+};
 use crate::framework::time::after;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
-use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition, RestMapping};
+use crate::framework::write::{ObjectRef, RestMapping};
 
 /// Finalizer that this controller removes.
 const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -93,11 +95,12 @@ fn reconcile(
     live_read_results: &LiveReadResults,
     now: Timestamp,
 ) -> Plan {
+    let retry_at = after(now, RETRY_SECONDS);
     let crd_read = LiveRead::GetObject(target(definition));
     let document = match live_read_results.get(&crd_read) {
         None => return Plan::with_live_reads(vec![crd_read]),
         Some(LiveReadResult::Document(document)) => document,
-        Some(LiveReadResult::Failed(_)) => return retry_later(now),
+        Some(LiveReadResult::Failed(_)) => return Plan::with_requeue(retry_at),
         Some(_) => return Plan::default(),
     };
     // A CRD that was never established has no objects.
@@ -109,20 +112,13 @@ fn reconcile(
         None => Plan::with_live_reads(vec![objects]),
         Some(LiveReadResult::Listed(remaining)) if remaining.is_empty() => remove_finalizer(definition),
         Some(LiveReadResult::Listed(remaining)) => {
-            let mut plan = Plan::default();
+            let mut plan = Plan::with_requeue(retry_at);
             plan.push_parallel(delete_listed(&served_resource, remaining));
-            plan.requeue_at(after(now, RETRY_SECONDS));
             plan
         }
-        Some(LiveReadResult::Failed(_)) => retry_later(now),
+        Some(LiveReadResult::Failed(_)) => Plan::with_requeue(retry_at),
         Some(_) => Plan::default(),
     }
-}
-
-fn retry_later(now: Timestamp) -> Plan {
-    let mut plan = Plan::default();
-    plan.requeue_at(after(now, RETRY_SECONDS));
-    plan
 }
 
 fn target(definition: &TerminatingDefinition) -> ObjectRef {
@@ -149,21 +145,8 @@ fn served_resource(definition: &Value) -> Option<RestMapping> {
 }
 
 fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
-    let mut plan = Plan::default();
-    plan.push_sequential(
-        PlannedWrite::from(ApiWrite::Patch {
-            target: target(definition),
-            subresource: None,
-            precondition: Precondition {
-                uid: Some(definition.uid.clone()),
-                resource_version: Some(definition.revision.to_string()),
-            },
-            kind: PatchType::Merge,
-            body: finalizer::merge_patch(&definition.finalizers, FINALIZER, false),
-        })
-        .ignore_missing_or_existing(),
-    );
-    plan
+    let body = finalizer::merge_patch(&definition.finalizers, FINALIZER, false);
+    Plan::with_write(merge_patch_any(target(definition), &definition.uid, definition.revision, body))
 }
 
 #[cfg(test)]
@@ -173,6 +156,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::framework::write::ApiWrite;
 
     fn definition() -> TerminatingDefinition {
         TerminatingDefinition {

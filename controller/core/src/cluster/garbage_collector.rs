@@ -17,12 +17,12 @@ use self::graph::{DependencyGraph, FOREGROUND, GraphNode, ORPHAN};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
-use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite};
+use crate::framework::plan::{
+    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, merge_patch_any,
+};
 use crate::framework::time::after;
 use crate::framework::watches::{MetadataChange, Watches};
-use crate::framework::write::{
-    ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
-};
+use crate::framework::write::{ApiWrite, ObjectKey, ObjectRef, Precondition, Propagation, RestMapping};
 
 /// Delay before a failed lookup of an owner is retried.
 const RETRY_SECONDS: i64 = 5;
@@ -160,16 +160,14 @@ fn collect(
     let waiting = owners_in(OwnerState::Waiting);
     let mut plan = Plan::default();
     if owner_states.contains(&OwnerState::LookupFailed) {
-        plan.requeue_at(after(now, RETRY_SECONDS));
-        return plan;
+        return Plan::with_requeue(after(now, RETRY_SECONDS));
     }
     if owner_states.contains(&OwnerState::Unknown) || absent.len() + waiting.len() == 0 {
         return plan;
     }
     if owner_states.contains(&OwnerState::Solid) {
         let removed: Vec<&str> = absent.into_iter().chain(waiting).collect();
-        plan.push_sequential(remove_owners(node, uid, &removed));
-        return plan;
+        return Plan::with_write(remove_owners(node, uid, &removed));
     }
     let has_dependents = graph.dependents(uid).next().is_some();
     let has_waiting_owner = !waiting.is_empty() && has_dependents;
@@ -255,17 +253,8 @@ fn owner_state(
 // === writes ===
 
 fn patch(node: &GraphNode, uid: &str, body: serde_json::Value) -> PlannedWrite {
-    PlannedWrite::from(ApiWrite::Patch {
-        target: ObjectRef { resource: RestMapping::clone(&node.resource), key: node.key.clone() },
-        subresource: None,
-        precondition: Precondition {
-            uid: Some(uid.to_owned()),
-            resource_version: Some(node.revision.to_string()),
-        },
-        kind: PatchType::Merge,
-        body,
-    })
-    .ignore_missing_or_existing()
+    let target = ObjectRef { resource: RestMapping::clone(&node.resource), key: node.key.clone() };
+    merge_patch_any(target, uid, node.revision, body)
 }
 
 /// Returns a patch that removes the owners `removed`.

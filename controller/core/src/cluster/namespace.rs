@@ -110,8 +110,7 @@ fn reconcile(
     }
     let mut plan = Plan::default();
     if remaining.is_empty() && failures.is_empty() && discovery.failure.is_none() {
-        plan.push_sequential(finalize(namespace, finalizers));
-        return plan;
+        return Plan::with_write(finalize(namespace, finalizers));
     }
     // Delete pods first: they may need other objects while they stop.
     let pods_left = remaining.iter().any(|remaining| remaining.resource.is::<Pod>());

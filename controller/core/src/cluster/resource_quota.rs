@@ -140,8 +140,7 @@ fn reconcile(
         return Plan::with_live_reads(missing);
     }
     if !live_reads.iter().all(|live_read| caches.is_confirmed(live_read, live_read_results)) {
-        plan.requeue_at(after(now, STALE_CACHE_RETRY_SECONDS));
-        return plan;
+        return Plan::with_requeue(after(now, STALE_CACHE_RETRY_SECONDS));
     }
     if let Some(next) = caches.next_expiry(&wanted, now) {
         plan.requeue_at(next);

@@ -56,8 +56,7 @@ impl Controller for RootCaPublisher {
             let annotations = json!({"kubernetes.io/description": DESCRIPTION});
             let metadata = json!({"name": ROOT_CA, "namespace": &*key.name, "annotations": annotations});
             let write = create::<ConfigMap>(Some(&key.name), json!({"metadata": metadata, "data": data}));
-            plan.push_sequential(write.ignore_missing_or_existing());
-            return plan;
+            return Plan::with_write(write.ignore_missing_or_existing());
         };
         if let Some(body) = diff_field("data", &published.data, &Some(data)) {
             plan.push_sequential(merge_patch_at_revision::<ConfigMap>(&published.metadata, None, body));

@@ -62,10 +62,7 @@ impl Controller for TokenController {
             None => return Plan::with_live_reads(vec![read]),
             Some(LiveReadResult::Found(account)) => account.uid.as_deref(),
             Some(LiveReadResult::Absent) => None,
-            Some(_) => {
-                plan.requeue_at(after(cx.now, RETRY_SECONDS));
-                return plan;
-            }
+            Some(_) => return Plan::with_requeue(after(cx.now, RETRY_SECONDS)),
         };
         let subject = InvolvedObject::of(&**secret);
         let issued_for = secret.annotation(ACCOUNT_UID).filter(|uid| !uid.is_empty());

@@ -179,6 +179,16 @@ impl Plan {
         Plan { live_reads, ..Plan::default() }
     }
 
+    /// Creates a plan that only has one write.
+    pub fn with_write(write: PlannedWrite) -> Plan {
+        Plan { steps: vec![Step::Sequential(write)], ..Plan::default() }
+    }
+
+    /// Creates a plan that only requests the next reconcile.
+    pub fn with_requeue(at: Timestamp) -> Plan {
+        Plan { requeue_at: Some(at), ..Plan::default() }
+    }
+
     /// Adds a write that later steps depend on.
     pub fn push_sequential(&mut self, action: PlannedWrite) {
         self.steps.push(Step::Sequential(action));
@@ -323,6 +333,13 @@ pub fn merge_patch_at_revision<K: TypedObject>(
     let precondition =
         Precondition { uid: meta.uid.clone(), resource_version: meta.resource_version.clone() };
     patch::<K>(meta, subresource, precondition, PatchType::Merge, body)
+}
+
+/// Like [`merge_patch_at_revision`], for an object of any resource. A missing object counts as success.
+pub fn merge_patch_any(target: ObjectRef, uid: &str, revision: u64, body: Value) -> PlannedWrite {
+    let precondition = Precondition { uid: Some(uid.into()), resource_version: Some(revision.to_string()) };
+    let write = ApiWrite::Patch { target, subresource: None, precondition, kind: PatchType::Merge, body };
+    PlannedWrite::from(write).ignore_missing_or_existing()
 }
 
 /// Like [`merge_patch_at_revision`], for the subresource `status`.

@@ -48,12 +48,8 @@ impl Controller for EndpointController {
             let pods = selected_pods(cache, service);
             return pods.map_or_else(Plan::default, |pods| reconcile(service, &pods, endpoints));
         }
-        let mut plan = Plan::default();
-        let is_ours = |endpoints: &Endpoints| endpoints.label(MANAGED_BY) == Some(Self::NAME);
-        if let Some(endpoints) = endpoints.filter(|endpoints| is_ours(endpoints)) {
-            plan.push_sequential(delete::<Endpoints>(&endpoints.metadata));
-        }
-        plan
+        let own = endpoints.filter(|endpoints| endpoints.label(MANAGED_BY) == Some(Self::NAME));
+        own.map_or_else(Plan::default, |endpoints| Plan::with_write(delete::<Endpoints>(&endpoints.metadata)))
     }
 }
 
@@ -84,8 +80,7 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
         let message =
             format!("Failed to create endpoint for service {}/{}: ", service.namespace(), service.name());
         let failed = EventInfo::warning(service, "FailedToCreateEndpoint", message);
-        plan.push_sequential(create::<Endpoints>(Some(service.namespace()), document).on_failure(failed));
-        return plan;
+        return Plan::with_write(create::<Endpoints>(Some(service.namespace()), document).on_failure(failed));
     };
     let mut next = current.clone();
     next.subsets = subsets;

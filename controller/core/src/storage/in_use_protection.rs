@@ -12,7 +12,6 @@ pub fn protect<K: TypedObject>(
     finalizer: &str,
     is_in_use: impl FnOnce() -> Result<bool, Vec<LiveRead>>,
 ) -> Plan {
-    let mut plan = Plan::default();
     let is_present = match (object.is_terminating(), object.has_finalizer(finalizer)) {
         (false, _) => true,
         (true, false) => false,
@@ -21,8 +20,5 @@ pub fn protect<K: TypedObject>(
             Err(reads) => return Plan::with_live_reads(reads),
         },
     };
-    if let Some(write) = set_finalizer(object, finalizer, is_present) {
-        plan.push_sequential(write);
-    }
-    plan
+    set_finalizer(object, finalizer, is_present).map_or_else(Plan::default, Plan::with_write)
 }

@@ -90,8 +90,7 @@ fn copy_default_class(cache: &Cache, alias: &str, now: Timestamp) -> Plan {
         let due = after(created, COPY_DELAY_SECONDS);
         // A time far in the future is from a wrong clock.
         if now < due && created <= after(now, COPY_DELAY_SECONDS) {
-            plan.requeue_at(due);
-            return plan;
+            return Plan::with_requeue(due);
         }
         let mut class = to_json(default);
         class["metadata"] = json!({"name": alias, "annotations": {COPY_OF_CLASS: default.name()}});

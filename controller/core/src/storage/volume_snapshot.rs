@@ -81,8 +81,7 @@ impl Controller for VolumeSnapshotController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         if is_listing(cache) {
-            plan.requeue_at(after(cx.now, 1));
-            return plan;
+            return Plan::with_requeue(after(cx.now, 1));
         }
 
         // The key is a snapshot, a content, or stands for the default class.

@@ -86,7 +86,7 @@ impl Controller for GatewayController {
     fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
         // A translation of some of the objects would withdraw the routes of the others.
         if is_listing(cache) {
-            return Plan { requeue_at: Some(after(cx.now, 1)), ..Plan::default() };
+            return Plan::with_requeue(after(cx.now, 1));
         }
         self.0.plan(cx, |tls, publication| translate(Resolver { cache: *cache, tls }, cx.now, publication))
     }

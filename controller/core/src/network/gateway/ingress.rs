@@ -122,7 +122,7 @@ impl Controller for IngressController {
             || cache.is_listing::<GrpcRoute>()
             || cache.is_listing::<Middleware>()
         {
-            return Plan { requeue_at: Some(after(cx.now, 1)), ..Plan::default() };
+            return Plan::with_requeue(after(cx.now, 1));
         }
         self.0.plan(cx, |tls, publication| translate(cache, tls, publication))
     }

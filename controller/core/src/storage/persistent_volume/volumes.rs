@@ -32,9 +32,7 @@ pub(super) fn reconcile(cache: &Cache, volume: &PersistentVolume, cx: &Context) 
             }
         },
     };
-    let mut plan = Plan::default();
-    write.into_iter().for_each(|write| plan.push_sequential(write));
-    plan
+    write.map_or_else(Plan::default, Plan::with_write)
 }
 
 /// Handles a volume that is reserved for an existing claim.
