@@ -30,6 +30,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 pub use self::flow::{Flow, blocking_policies};
 pub use self::freshness::{has_listed_policies, has_seen};
 pub use self::gateways::{GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways};
+pub use self::rules::{PolicyRule, rules};
 use crate::services::Protocol;
 pub use gateway_core::USER_ID as GATEWAY_USER_ID;
 

@@ -25,11 +25,13 @@ const DNS_PORT: u16 = 53;
 type PodsByNamespace<'a> = BTreeMap<&'a str, Vec<AddressedPod<'a>>>;
 
 /// Rule of a policy, in either direction. An empty list has no restriction.
-struct PolicyRule<'a> {
+pub struct PolicyRule<'a> {
     /// Namespace of the policy.
     namespace: &'a str,
-    peers: &'a [NetworkPolicyPeer],
-    ports: &'a [NetworkPolicyPort],
+    /// Its `from` or `to`.
+    pub peers: &'a [NetworkPolicyPeer],
+    /// Its ports.
+    pub ports: &'a [NetworkPolicyPort],
 }
 
 /// Compiler of the policies of one [`PolicyInput`].
@@ -238,7 +240,8 @@ pub fn size(policy: &NetworkPolicy, direction: Direction) -> usize {
     rules(policy, direction).iter().map(|rule| 1 + selectors(rule) + rule.ports.len()).sum()
 }
 
-fn rules(policy: &NetworkPolicy, direction: Direction) -> Vec<PolicyRule<'_>> {
+/// Returns the rules of a policy for a direction.
+pub fn rules(policy: &NetworkPolicy, direction: Direction) -> Vec<PolicyRule<'_>> {
     let Some(spec) = &policy.spec else { return Vec::new() };
     let lists: Vec<_> = match direction {
         Direction::Ingress => spec.ingress.iter().flatten().map(|rule| (&rule.from, &rule.ports)).collect(),

@@ -15,12 +15,12 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use proxy_core::network_policy::{
     Direction, Flow, GATEWAY_LABEL, GATEWAY_NAMESPACE, Gateways, LocalPod, PolicyInput, blocking_policies,
-    compile,
+    compile, rules,
 };
 use proxy_core::services::Protocol;
 use serde_json::{Value, json};
 
-use super::near_miss::{self, rules};
+use super::near_miss;
 use crate::kinds::compose::networks;
 use crate::kinds::service::stable_labels;
 use crate::{Context, Unreadable};

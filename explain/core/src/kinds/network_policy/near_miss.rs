@@ -11,7 +11,7 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use proxy_core::network_policy::{Direction, PolicyInput, blocking_policies, compile};
+use proxy_core::network_policy::{Direction, PolicyInput, PolicyRule, blocking_policies, compile, rules};
 use serde_json::json;
 
 use super::flow::{Connection, Dropped, NAME_LABEL, Peer};
@@ -24,26 +24,6 @@ const MAX_RULES: usize = 32;
 /// Maximum number of rules that are shown.
 const MAX_SHOWN: usize = 3;
 
-/// Rule in either direction. An empty list has no restriction.
-pub(super) struct Rule {
-    pub peers: Vec<NetworkPolicyPeer>,
-    ports: Vec<NetworkPolicyPort>,
-}
-
-pub(super) fn rules(policy: &NetworkPolicy, direction: Direction) -> Vec<Rule> {
-    let spec = policy.spec.clone().unwrap_or_default();
-    let lists: Vec<_> = match direction {
-        Direction::Ingress => {
-            spec.ingress.into_iter().flatten().map(|rule| (rule.from, rule.ports)).collect()
-        }
-        Direction::Egress => spec.egress.into_iter().flatten().map(|rule| (rule.to, rule.ports)).collect(),
-    };
-    lists
-        .into_iter()
-        .map(|(peers, ports)| Rule { peers: peers.unwrap_or_default(), ports: ports.unwrap_or_default() })
-        .collect()
-}
-
 /// Returns the finding about the first rule that fails only by its port or by one selector. `drops` starts its message.
 pub(super) fn find(connection: &Connection<'_>, dropped: &Dropped, drops: &str) -> Option<Finding> {
     let direction = connection.direction;
@@ -52,10 +32,10 @@ pub(super) fn find(connection: &Connection<'_>, dropped: &Dropped, drops: &str) 
         let id = ObjectId::of::<NetworkPolicy>(policy);
         for (index, rule) in rules(policy, direction).iter().enumerate().take(MAX_RULES) {
             let path = format!("spec.{}[{index}]", direction.name());
-            let found = if allows(dropped, policy, &rule.peers, &[]) {
+            let found = if allows(dropped, policy, rule.peers, &[]) {
                 wrong_port(connection, rule, &id, &path, drops)
             } else if let Peer::Pod(pod) = connection.peer
-                && allows(dropped, policy, &[], &rule.ports)
+                && allows(dropped, policy, &[], rule.ports)
             {
                 let mut peers = rule.peers.iter().enumerate();
                 peers.find_map(|(index, peer)| {
@@ -79,7 +59,7 @@ pub(super) fn allowed(cx: &Context<'_>, dropped: &Dropped) -> Vec<String> {
         rules(policy, direction).into_iter().enumerate().map(move |(index, rule)| {
             let peers: Vec<String> = rule.peers.iter().map(|peer| describe_peer(cx, peer)).collect();
             let peers = if peers.is_empty() { "all peers".to_owned() } else { peers.join(", or ") };
-            let ports = describe_ports(&rule.ports);
+            let ports = describe_ports(rule.ports);
             format!("spec.{}[{index}] of {} allows {ports} for {peers}", direction.name(), policy.name())
         })
     });
@@ -153,7 +133,7 @@ fn allows(
 
 fn wrong_port(
     connection: &Connection<'_>,
-    rule: &Rule,
+    rule: &PolicyRule<'_>,
     id: &ObjectId,
     path: &str,
     drops: &str,
@@ -174,7 +154,7 @@ fn wrong_port(
     // A rule for all peers, such as one for DNS, says nothing about this one.
     (!rule.peers.is_empty()).then(|| {
         let message = format!("{drops}: its rule for this peer allows only other ports or protocols");
-        let mut allowed = format!("it allows {}", describe_ports(&rule.ports));
+        let mut allowed = format!("it allows {}", describe_ports(rule.ports));
         if rule.ports.iter().all(|listed| listed.port == Some(IntOrString::Int(53))) {
             allowed.push_str(
                 "; the peers and the ports of a rule must both match, so DNS needs a rule of its own",
