@@ -67,20 +67,9 @@ fn normalize(text: &str) -> Vec<u8> {
 /// Returns the number of insertions, deletions, substitutions and swaps of neighbours between two texts.
 fn edits(a: &[u8], b: &[u8]) -> usize {
     api::work::charge(a.len() * b.len());
-    let mut before: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, y) in b.iter().enumerate() {
-            let mut cost = (last[j] + usize::from(x != y)).min(last[j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *x == b[j - 1] && a[i - 1] == *y {
-                cost = cost.min(before[j - 1] + 1);
-            }
-            row.push(cost);
-        }
-        before = std::mem::replace(&mut last, row);
-    }
-    last[b.len()]
+    // Lengths and limits count bytes, so each byte is one character.
+    let [a, b] = [a, b].map(|text| text.iter().copied().map(char::from).collect::<String>());
+    strsim::osa_distance(&a, &b)
 }
 
 #[cfg(test)]
