@@ -1,7 +1,6 @@
 //! Network that is divided into subnets of equal size, such as the pod network of a cluster.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::ops::Range;
 
 use cidr_core::{IpFamily, IpNet};
@@ -54,14 +53,10 @@ impl CidrSet {
         1u64.checked_shl(u32::from(self.subnet_prefix - self.network.prefix_len())).unwrap_or(u64::MAX)
     }
 
-    /// Returns the subnet with this index, in CIDR notation.
+    /// Returns the subnet with this index, which is below [`Self::subnet_count`], in CIDR notation.
     pub fn subnet(&self, index: u64) -> String {
         let offset = u128::from(index).checked_shl(self.subnet_bits()).unwrap_or(0);
-        let address = number(self.network.network()) + offset;
-        let address = match self.network {
-            IpNet::V4(_) => IpAddr::from(u32::try_from(address).unwrap_or(0).to_be_bytes()),
-            IpNet::V6(_) => IpAddr::from(address.to_be_bytes()),
-        };
+        let address = cidr_core::nth(self.network, offset).unwrap_or(self.network.network());
         format!("{address}/{}", self.subnet_prefix)
     }
 
@@ -71,7 +66,7 @@ impl CidrSet {
         if !self.network.contains(&cidr) {
             return None;
         }
-        let offset = number(cidr.network()) - number(self.network.network());
+        let offset = cidr_core::offset(self.network, cidr.network())?;
         let start = u64::try_from(offset.checked_shr(self.subnet_bits()).unwrap_or(0)).ok()?;
         let count = 1u64.checked_shl(u32::from(self.subnet_prefix.saturating_sub(cidr.prefix_len())))?;
         Some(start..start.saturating_add(count))
@@ -79,7 +74,7 @@ impl CidrSet {
 
     /// Whether the network has addresses in common with `other`.
     pub fn overlaps(&self, other: IpNet) -> bool {
-        self.network.contains(&other) || other.contains(&self.network)
+        cidr_core::overlap(self.network, other)
     }
 
     /// Returns the number of address bits within a subnet.
@@ -91,13 +86,6 @@ impl CidrSet {
 impl fmt::Display for CidrSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.network.fmt(f)
-    }
-}
-
-fn number(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => u32::from(address).into(),
-        IpAddr::V6(address) => address.into(),
     }
 }
 
