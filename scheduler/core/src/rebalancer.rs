@@ -42,7 +42,7 @@ const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// State of the rebalancer. A new one treats all nodes as if they had just joined.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Rebalancer {
     scheduler_name: String,
     nodes: NodeHistories,
@@ -94,14 +94,7 @@ pub struct PodUpdate {
 impl Rebalancer {
     /// Creates a rebalancer for the pods of the scheduler with this name.
     pub fn new(scheduler_name: &str) -> Self {
-        Self {
-            scheduler_name: scheduler_name.to_owned(),
-            nodes: NodeHistories::default(),
-            moves: Moves::default(),
-            pod_usage: None,
-            next_search: Duration::ZERO,
-            next_poll: Duration::ZERO,
-        }
+        Self { scheduler_name: scheduler_name.to_owned(), ..Self::default() }
     }
 
     /// Returns when [`Self::poll`] must be called.

@@ -39,7 +39,7 @@ use crate::rebalancer::{RebalanceAction, Rebalancer, RebalancerInput};
 pub const DEFAULT_SCHEDULER_NAME: &str = "default-scheduler";
 
 /// Scheduler: its cache, its queue, and the number of its requests in flight.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Scheduler {
     name: String,
     cache: SchedulerCache,
@@ -59,17 +59,7 @@ impl Scheduler {
     /// Creates the scheduler for pods with this `schedulerName`. It takes no pod from the queue while `max_in_flight`
     /// requests have no result.
     pub fn new(name: &str, max_in_flight: usize) -> Self {
-        Self {
-            name: name.to_owned(),
-            cache: SchedulerCache::new(),
-            queue: SchedulingQueue::new(),
-            budgets: BTreeMap::new(),
-            is_synced: false,
-            watches_devices: false,
-            in_flight: 0,
-            max_in_flight: max_in_flight.max(1),
-            actions: VecDeque::new(),
-        }
+        Self { name: name.to_owned(), max_in_flight: max_in_flight.max(1), ..Self::default() }
     }
 
     /// Handles an event. It schedules no pod, so that a decision can be based on all events that have arrived.
