@@ -8,7 +8,6 @@ mod registry;
 use std::any::{Any, TypeId};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 use std::rc::Rc;
 
 use explain_types::{Finding, ObjectId, Verdict};
@@ -28,7 +27,9 @@ const MAX_DEPTH: usize = 16;
 type CachedValues = BTreeMap<(TypeId, String), Rc<dyn Any>>;
 
 /// Input of the explanations. It dereferences to the [`View`].
+#[derive(derive_more::Deref)]
 pub struct Context<'a> {
+    #[deref]
     view: View<'a>,
     now: Timestamp,
     registry: &'a Registry,
@@ -216,14 +217,6 @@ impl<'a> Context<'a> {
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
         bounds::apply(&mut findings);
         findings
-    }
-}
-
-impl<'a> Deref for Context<'a> {
-    type Target = View<'a>;
-
-    fn deref(&self) -> &View<'a> {
-        &self.view
     }
 }
 

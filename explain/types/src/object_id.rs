@@ -1,7 +1,5 @@
 //! Identity of an object of any kind.
 
-use std::fmt;
-
 use api_typed::object::{Object, Resource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde::{Deserialize, Serialize};
@@ -14,8 +12,11 @@ const PART_GROUP: &str = "orlop.dev";
 const PART_KINDS: [&str; 7] = ["Alerting", "Backup", "Cluster", "Component", "Key", "Server", "Upgrade"];
 
 /// Kind, namespace and name of an object, which need not exist. It is displayed as `deployment/web`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
 #[serde(default)]
+#[display("{}/{name}", kind.to_lowercase())]
 pub struct ObjectId {
     /// API group; empty for the core group.
     pub group: String,
@@ -79,12 +80,6 @@ impl ObjectId {
         let resource = if is_custom { format!("{kind}.{}", self.group) } else { kind };
         let object = quote(&format!("{resource}/{}", self.name));
         if self.namespace.is_empty() { object } else { format!("{object} -n {}", quote(&self.namespace)) }
-    }
-}
-
-impl fmt::Display for ObjectId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind.to_lowercase(), self.name)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Addresses that load balancers can get.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -8,7 +7,8 @@ use cidr_core::{IpFamily, IpNet};
 use ipnet::{Ipv4Subnets, Ipv6Subnets};
 
 /// Consecutive addresses of one family, written as `FIRST-LAST`, as a CIDR, or as one address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{first}-{last}")]
 pub struct AddressRange {
     first: IpAddr,
     last: IpAddr,
@@ -69,12 +69,6 @@ impl FromStr for AddressRange {
             }
             _ => Err(InvalidAddressRange),
         }
-    }
-}
-
-impl fmt::Display for AddressRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.first, self.last)
     }
 }
 

@@ -1,12 +1,12 @@
 //! Network that is divided into subnets of equal size, such as the pod network of a cluster.
 
-use std::fmt;
 use std::ops::Range;
 
 use cidr_core::{IpFamily, IpNet};
 
 /// Network that is divided into subnets of equal size.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{network}")]
 pub struct CidrSet {
     network: IpNet,
     subnet_prefix: u8,
@@ -80,12 +80,6 @@ impl CidrSet {
     /// Returns the number of address bits within a subnet.
     fn subnet_bits(&self) -> u32 {
         u32::from(self.network.max_prefix_len() - self.subnet_prefix)
-    }
-}
-
-impl fmt::Display for CidrSet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.network.fmt(f)
     }
 }
 

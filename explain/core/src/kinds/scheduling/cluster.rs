@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -28,7 +27,9 @@ const MAX_READ_WORK: u64 = 1 << 30;
 type Rejections = Result<BTreeMap<Arc<str>, Vec<Reason>>, Reason>;
 
 /// [`State`] of one answer. When it is dropped, the next answer gets it.
+#[derive(derive_more::Deref)]
 pub(super) struct Cluster {
+    #[deref]
     state: State,
     /// Result of updating the storage objects, which only pods with claims need.
     storage: OnceCell<Result<(), Unreadable>>,
@@ -99,14 +100,6 @@ impl Cluster {
             is_checking: Cell::new(false),
             shared: Arc::clone(&cx.cache),
         })
-    }
-}
-
-impl Deref for Cluster {
-    type Target = State;
-
-    fn deref(&self) -> &State {
-        &self.state
     }
 }
 
