@@ -16,10 +16,8 @@ use super::switching_protocols;
 use crate::http_response::header_has;
 use crate::response_body::ServerBody;
 
-mod dictionary;
-pub mod frames;
-
-pub(super) use frames::{SpdyError, SpdyFrame, SpdyReader, SpdyWriter};
+pub use hosthttp::spdy as frames;
+pub(super) use hosthttp::spdy::{SpdyError, SpdyFrame, SpdyReader, SpdyWriter};
 
 const PROTOCOL_HEADER: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
@@ -75,8 +73,8 @@ mod tests {
     async fn stream_and_data_frames_are_read() {
         let mut writer = SpdyWriter::new().expect("a writer");
         let mut bytes = Vec::new();
-        bytes.extend_from_slice(&frames::open(&mut writer, 1, &[("streamtype", "error")]));
-        bytes.extend_from_slice(&frames::open(&mut writer, 3, &[("streamtype", "stdin"), ("x", "y")]));
+        bytes.extend_from_slice(&writer.open(1, &[("streamtype", "error")]).expect("a frame"));
+        bytes.extend_from_slice(&writer.open(3, &[("streamtype", "stdin"), ("x", "y")]).expect("a frame"));
         bytes.extend_from_slice(&frames::data(3, b"hello"));
         bytes.extend_from_slice(&frames::fin(3));
         bytes.extend_from_slice(&frames::pong(7));

@@ -4,6 +4,7 @@ mod causes;
 mod client;
 mod connection;
 pub mod rare_event;
+pub mod spdy;
 mod tls;
 
 pub use causes::with_causes;

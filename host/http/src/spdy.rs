@@ -1,12 +1,10 @@
-//! The SPDY/3.1 frames that Kubernetes uses.
-//!
-//! The reader is public for the fuzz targets, because it parses untrusted input.
+//! The SPDY/3.1 frames that Kubernetes uses, for servers and clients.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::dictionary;
+mod dictionary;
 
 /// Maximum size of a control frame from the client. Data frames can have any length.
 const MAX_CONTROL_BYTES: usize = 64 * 1024;
@@ -25,7 +23,7 @@ const HEADERS: u16 = 8;
 const FIN: u8 = 1;
 
 /// Status code of a rejected stream.
-pub(in crate::streams) const REFUSED: u32 = 3;
+pub const REFUSED: u32 = 3;
 
 /// A received frame.
 #[derive(Debug, PartialEq, Eq)]
@@ -97,7 +95,7 @@ struct PartialData {
 }
 
 /// Creates frames. Headers are compressed.
-pub(in crate::streams) struct SpdyWriter {
+pub struct SpdyWriter {
     headers: Compress,
 }
 
@@ -225,14 +223,25 @@ fn read_string(block: &mut &[u8]) -> Option<String> {
 
 impl SpdyWriter {
     /// Returns a writer that compresses with the dictionary; `None` if zlib rejects it.
-    pub(in crate::streams) fn new() -> Option<SpdyWriter> {
+    pub fn new() -> Option<SpdyWriter> {
         let mut headers = Compress::new(Compression::fast(), true);
         headers.set_dictionary(&dictionary::bytes()).ok()?;
         Some(SpdyWriter { headers })
     }
 
+    /// Returns the frame with which a client opens a stream.
+    pub fn open(&mut self, stream: u32, headers: &[(&str, &str)]) -> Option<Bytes> {
+        let block = self.compress_headers(headers)?;
+        let mut out = control(SYN_STREAM, 10 + block.len());
+        out.put_u32(stream);
+        // No associated stream, priority or slot.
+        out.put_bytes(0, 6);
+        out.extend_from_slice(&block);
+        Some(out.freeze())
+    }
+
     /// Returns the frame that accepts a stream of the client.
-    pub(in crate::streams) fn reply(&mut self, stream: u32) -> Option<Bytes> {
+    pub fn reply(&mut self, stream: u32) -> Option<Bytes> {
         let block = self.compress_headers(&[])?;
         let mut out = control(SYN_REPLY, 4 + block.len());
         out.put_u32(stream);
@@ -254,8 +263,8 @@ impl SpdyWriter {
     }
 }
 
-/// Returns data frames of at most [`MAX_DATA_BYTES`].
-pub(in crate::streams) fn data(stream: u32, bytes: &[u8]) -> Bytes {
+/// Returns data frames of at most 32 KiB.
+pub fn data(stream: u32, bytes: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(bytes.len() + 8 * (1 + bytes.len() / MAX_DATA_BYTES));
     for chunk in bytes.chunks(MAX_DATA_BYTES) {
         out.put_u32(stream);
@@ -266,7 +275,7 @@ pub(in crate::streams) fn data(stream: u32, bytes: &[u8]) -> Bytes {
 }
 
 /// Returns the frame that ends a stream.
-pub(in crate::streams) fn fin(stream: u32) -> Bytes {
+pub fn fin(stream: u32) -> Bytes {
     let mut out = BytesMut::with_capacity(8);
     out.put_u32(stream);
     out.put_u32(u32::from(FIN) << 24);
@@ -274,17 +283,17 @@ pub(in crate::streams) fn fin(stream: u32) -> Bytes {
 }
 
 /// Returns the frame that rejects a stream.
-pub(in crate::streams) fn reset(stream: u32, status: u32) -> Bytes {
+pub fn reset(stream: u32, status: u32) -> Bytes {
     control_with_words(RST_STREAM, &[stream, status])
 }
 
 /// Returns the response to a ping.
-pub(in crate::streams) fn pong(id: u32) -> Bytes {
+pub fn pong(id: u32) -> Bytes {
     control_with_words(PING, &[id])
 }
 
 /// Returns the frame that ends the connection.
-pub(in crate::streams) fn goaway(last: u32) -> Bytes {
+pub fn goaway(last: u32) -> Bytes {
     control_with_words(GOAWAY, &[last, 0])
 }
 
@@ -300,16 +309,4 @@ fn control(kind: u16, length: usize) -> BytesMut {
     out.put_u16(kind);
     out.put_u32(length as u32);
     out
-}
-
-/// Returns the frame that a client sends to open a stream.
-#[cfg(test)]
-pub(in crate::streams) fn open(writer: &mut SpdyWriter, stream: u32, headers: &[(&str, &str)]) -> Bytes {
-    let block = writer.compress_headers(headers).expect("compressed");
-    let mut out = control(SYN_STREAM, 10 + block.len());
-    out.put_u32(stream);
-    out.put_u32(0);
-    out.put_u16(0);
-    out.extend_from_slice(&block);
-    out.freeze()
 }
