@@ -19,6 +19,7 @@ pub mod condition;
 pub mod container_options;
 pub mod devices;
 pub mod endpoints;
+pub mod external_kubelet;
 pub mod finalizer;
 pub mod gateway_api;
 pub mod heartbeat;

@@ -45,6 +45,7 @@ use std::time::Duration;
 
 use ::image::{ImageStore, ImageStoreConfig, SelfImage};
 use anyhow::{Context, Result, bail};
+use api_typed::external_kubelet::DEMO_IMAGE;
 use clap::Args;
 use client::disk_cache::DiskCache;
 use client::{Client, InformerFactory};
@@ -69,8 +70,6 @@ use server_agent::ServerAgent;
 use stop::{StopMode, StopRequests};
 use wireguard_process::{Supervisor, WireGuard};
 
-/// Image of the demo workload, made of this binary: needs no registry.
-pub const DEMO_IMAGE: &str = "orlop.dev/demo";
 /// Tags of the demo image.
 pub const DEMO_RELEASES: [&str; 2] = ["v1", "v2"];
 /// Maximum number of image layers to download at the same time.

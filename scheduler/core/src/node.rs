@@ -35,6 +35,8 @@ pub struct NodeInfo {
     pub images: BTreeMap<String, i64>,
     /// Disk space for local volumes; `None` if the node has not reported it.
     pub local_space: Option<Space>,
+    /// Names of the handlers that the container runtime reports.
+    pub runtime_handlers: Vec<String>,
 }
 
 // === impl NodeInfo ===
@@ -50,6 +52,7 @@ impl NodeInfo {
         let capacity = Resources::read(&component::amounts(capacity));
         let taints = spec.and_then(|spec| spec.taints.as_ref()).into_iter().flatten();
         let images = status.and_then(|status| status.images.as_ref()).into_iter().flatten();
+        let handlers = status.and_then(|status| status.runtime_handlers.as_ref()).into_iter().flatten();
         Self {
             name: Arc::from(Object::name(node)),
             labels: node.metadata.labels.clone().unwrap_or_default(),
@@ -64,6 +67,7 @@ impl NodeInfo {
             max_pods: allocatable.get("pods").map_or(0, |quantity| quantity.value()),
             allocatable: Resources::read(&allocatable),
             local_space: Space::of(node),
+            runtime_handlers: handlers.filter_map(|handler| handler.name.clone()).collect(),
             cpu_capacity: capacity.cpu,
             memory_capacity: capacity.memory,
             images: images

@@ -193,6 +193,7 @@ plugins! {
     node_name::NodeName,
     taint_toleration::TaintToleration,
     node_affinity::NodeAffinity,
+    node_runtime::NodeRuntime,
     node_ports::NodePorts,
     network_attachments::NetworkAttachments,
     node_resources_fit::NodeResourcesFit,

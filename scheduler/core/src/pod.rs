@@ -11,9 +11,11 @@ use api::component::host_ports::HostPort;
 use api::component::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
 use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
 use api::component::taints::Taint;
+use api_typed::annotations::RUNTIME_HANDLER;
 use api_typed::component;
 use api_typed::devices::{extended_claim_name, pod_device_claims};
 use api_typed::network_attachment::{ADDRESSES, PARENTS, has_networks};
+use api_typed::external_kubelet::missing_feature;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::pod::{is_terminal, node_name, phase};
 use api_typed::storage::pod_claims;
@@ -122,6 +124,10 @@ pub struct EquivalenceClass {
     pub tolerations: Vec<Toleration>,
     /// Images of the containers.
     pub images: Vec<String>,
+    /// Handler of the pod's RuntimeClass.
+    pub runtime_handler: Option<String>,
+    /// What the pod needs that only the built-in kubelet has.
+    pub built_in_feature: Option<&'static str>,
 }
 
 // === impl PodInfo ===
@@ -165,7 +171,7 @@ impl PodInfo {
                 .collect(),
             extended_requests: ExtendedRequest::read_all(pod),
             extended_claim: extended_claim_name(pod).map(str::to_owned),
-            equivalence_class: Arc::new(EquivalenceClass::read(spec, pod.annotation(ARCHITECTURES))),
+            equivalence_class: Arc::new(EquivalenceClass::read(pod, spec)),
             affinity: PodAffinity::read(spec, Object::namespace(pod), &labels),
             spread: SpreadConstraint::read_all(spec, &pod.metadata, &labels),
             labels: Arc::new(labels),
@@ -215,7 +221,10 @@ fn claims(pod: &Pod) -> Vec<ClaimUse> {
 // === impl EquivalenceClass ===
 
 impl EquivalenceClass {
-    fn read(spec: &PodSpec, architectures: Option<&str>) -> Self {
+    fn read(pod: &Pod, spec: &PodSpec) -> Self {
+        let architectures = pod.annotation(ARCHITECTURES);
+        let runtime_handler = pod.annotation(RUNTIME_HANDLER).map(str::to_owned);
+        let built_in_feature = missing_feature(pod);
         let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
         let preferred = affinity
             .and_then(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.as_ref());
@@ -228,7 +237,7 @@ impl EquivalenceClass {
         // Serializing derived types cannot fail.
         let rules = serde_json::to_string(&rules).unwrap_or_default();
         Self {
-            id: Arc::from(format!("{rules}{images:?}")),
+            id: Arc::from(format!("{rules}{images:?}{runtime_handler:?}{built_in_feature:?}")),
             node_rules_id: Arc::from(rules),
             required,
             architectures: architectures.map(str::to_owned),
@@ -242,6 +251,8 @@ impl EquivalenceClass {
                 .collect(),
             tolerations,
             images,
+            runtime_handler,
+            built_in_feature,
         }
     }
 

@@ -29,7 +29,8 @@ fn text(value: &Value) -> Value {
     json!(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
-/// `node NAME cpu=4 memory=8Gi pods=110 labels=a:b taint=key:value:Effect cordoned=true images=name|size`
+/// `node NAME cpu=4 memory=8Gi pods=110 labels=a:b taint=key:value:Effect cordoned=true images=name|size`, and as JSON
+/// `handlers=…`.
 fn node(name: &str, fields: &Map<String, Value>) -> Value {
     let mut allocatable = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
     for resource in ["cpu", "memory", "pods", "ephemeral-storage", "example.com/gpu"] {
@@ -58,7 +59,7 @@ fn node(name: &str, fields: &Map<String, Value>) -> Value {
     json!({
         "metadata": {"name": name, "labels": labels},
         "spec": {"taints": taints, "unschedulable": fields.contains_key("cordoned")},
-        "status": {"allocatable": allocatable, "images": images},
+        "status": {"allocatable": allocatable, "images": images, "runtimeHandlers": fields.get("handlers")},
     })
 }
 
@@ -103,7 +104,7 @@ fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
 }
 
 #[track_caller]
-fn check(script: &str, expected: &str) {
+pub(crate) fn check(script: &str, expected: &str) {
     let mut cluster = SchedulerCache::new();
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut budgets = Vec::new();

@@ -4,6 +4,7 @@
 mod decisions;
 mod properties;
 mod rebalancer;
+mod runtimes;
 mod speed;
 mod usage;
 mod volumes;

@@ -252,6 +252,18 @@ fn local_volume_is_not_provisioned_where_that_has_failed() {
 }
 
 #[test]
+fn external_kubelet_gets_no_local_volume() {
+    let mut cluster = Cluster::new(DRIVER);
+    for name in ["a", "b"] {
+        let metadata = json!({"name": name, "labels": {api_typed::external_kubelet::LABEL: "true"}});
+        let node = json!({"metadata": metadata, "status": {"allocatable": {"pods": "9"}}});
+        cluster.cache.set_node(&serde_json::from_value(node).expect("a node"));
+    }
+    cluster.claim("c", "1Gi");
+    cluster.check("p", &["c"], "2 node(s) had an external kubelet, which lacks local volumes.");
+}
+
+#[test]
 fn volume_is_provisioned_in_an_allowed_topology() {
     for zone in ["a", "b"] {
         let mut cluster = Cluster::new("d");

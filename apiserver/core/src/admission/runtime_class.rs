@@ -1,7 +1,9 @@
-//! RuntimeClass: sets a pod's overhead, node selector and tolerations from its runtime class.
+//! RuntimeClass: sets a pod's overhead, node selector and tolerations from its runtime class. Unlike in Kubernetes, it
+//! also records the handler, for the scheduler.
 
 use api::component::nvidia::is_implicit_class;
 use api::json::fields::text;
+use api_typed::annotations::RUNTIME_HANDLER;
 
 use super::plugin::prelude::*;
 
@@ -15,6 +17,10 @@ fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
     let class = class_of(admission, pod)?;
     if let Some(overhead) = class["overhead"].get("podFixed") {
         object::object_field_mut(pod, "spec").entry("overhead").or_insert_with(|| overhead.clone());
+    }
+    if let Some(handler) = class.get("handler") {
+        let annotations = object::map_field_mut(object::meta_mut(pod), "annotations");
+        annotations.insert(RUNTIME_HANDLER.to_owned(), handler.clone());
     }
     merge_scheduling(&class["scheduling"], pod).map_err(|why| admission.forbidden(pod, why))
 }

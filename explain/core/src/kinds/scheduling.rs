@@ -268,7 +268,7 @@ impl Unschedulable<'_> {
             Obstacle::NoTopologyLabel => self.no_topology_label(node, subject),
             Obstacle::ClaimInUse => self.claim_in_use(),
             Obstacle::VolumeElsewhere | Obstacle::Storage => self.storage(node, reason),
-            Obstacle::Other => {
+            Obstacle::Runtime | Obstacle::Other => {
                 Finding::broken("Rejected", self.template.object.clone(), format!("is rejected: {reason}"))
             }
         };

@@ -3,6 +3,7 @@
 //! <https://kubernetes.io/docs/concepts/storage/storage-classes/#volume-binding-mode>
 
 use api_typed::annotations::SAME_NODE_AS;
+use api_typed::external_kubelet;
 use api_typed::local_volume::{DRIVER, Placement, node_of};
 use api_typed::object::{Object, ObjectKey};
 use api_typed::shared_volume::{SERVER_LABEL, is_shared, requests_shared};
@@ -13,7 +14,7 @@ use api_typed::storage::{
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
 
-use super::{Candidate, Plugin, SchedulingCycle};
+use super::{Candidate, Plugin, SchedulingCycle, node_runtime};
 use crate::cluster::{Capacity, ClusterState, StorageCache, VolumeInfo};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::local_space::{self, Fit};
@@ -35,6 +36,7 @@ static NO_CAPACITY: Rule = Rule {
     resolved_by: ClusterEvents::STORAGE.with(ClusterEvents::NODE_LABELS).with(ClusterEvents::NODE_CAPACITY),
     ..rule("node(s) did not have enough free storage")
 };
+static NO_LOCAL_VOLUMES: Rule = node_runtime::rule("node(s) had an external kubelet, which lacks local volumes");
 static PROVISIONING_FAILED: Rule = rule("node(s) could not provision a volume (see the events of its claim)");
 
 /// Maximum number of claims in [`SAME_NODE_AS`] that count.
@@ -310,6 +312,9 @@ impl<'a> UnboundClaim<'a> {
             || !(topologies.is_empty() || topologies.iter().any(|term| is_in_topology(node, term)))
         {
             return Err(&NO_VOLUME);
+        }
+        if self.local_class().is_some() && node.labels.contains_key(external_kubelet::LABEL) {
+            return Err(&NO_LOCAL_VOLUMES);
         }
         if self.placement.as_ref().is_some_and(|placement| !placement.allows(&node.name)) {
             return Err(&PROVISIONING_FAILED);

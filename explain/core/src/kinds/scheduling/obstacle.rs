@@ -15,6 +15,8 @@ pub(super) enum Obstacle {
     Taint,
     /// The node selector, the node affinity, or the architectures of the images.
     Selector,
+    /// The kubelet or the container runtime lacks something.
+    Runtime,
     /// The pod requests more than the whole node has.
     NodeTooSmall,
     /// Other pods have requested too much.
@@ -54,6 +56,7 @@ impl Obstacle {
             }
             "TaintToleration" => Self::Taint,
             "NodeAffinity" => Self::Selector,
+            "NodeRuntime" => Self::Runtime,
             "NodePorts" => Self::HostPort,
             "NetworkAttachments" if rule.message.contains("parent") => Self::NoParent,
             "NetworkAttachments" => Self::AddressInUse,
@@ -84,7 +87,7 @@ impl Obstacle {
             Self::Taint | Self::Other => 25,
             Self::NodeTooSmall | Self::NoTopologyLabel | Self::Storage => 50,
             Self::PodAffinity => 100,
-            Self::Selector | Self::NoParent => 200,
+            Self::Selector | Self::NoParent | Self::Runtime => 200,
             Self::VolumeElsewhere => 1000,
         }
     }
@@ -128,6 +131,7 @@ pub(super) fn describe(reason: &Reason, claims: &str) -> String {
         | Obstacle::Insufficient
         | Obstacle::TooManyPods
         | Obstacle::Storage
+        | Obstacle::Runtime
         | Obstacle::Other => reason.to_string().trim_start_matches("node(s) ").to_owned(),
     }
 }
