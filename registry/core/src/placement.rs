@@ -11,6 +11,9 @@ pub const COPIES: usize = 2;
 /// How long a node must be NotReady until pushes no longer need it.
 pub const NOT_READY_LIMIT: Duration = Duration::from_secs(300);
 
+/// Start of the `containerRuntimeVersion` of a node with an external kubelet. Its agent keeps blobs, but runs no builds.
+pub(crate) const EXTERNAL_RUNTIME: &str = "containerd://";
+
 /// What matters of a Node object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
@@ -36,8 +39,8 @@ pub enum Redundancy {
 /// Returns whether one copy is enough.
 pub fn redundancy(nodes: &[Node], connected: &[String], now: Timestamp) -> Redundancy {
     // Hollow nodes, and Node objects without an agent, have no disk.
-    let others =
-        nodes.iter().filter(|node| node.runtime.starts_with("orlop://") && !connected.contains(&node.name));
+    let has_disk = |node: &Node| ["orlop://", EXTERNAL_RUNTIME].iter().any(|it| node.runtime.starts_with(it));
+    let others = nodes.iter().filter(|node| has_disk(node) && !connected.contains(&node.name));
     let limit = now.checked_sub(NOT_READY_LIMIT).unwrap_or(Timestamp::MIN);
     let (down, expected): (Vec<_>, Vec<_>) =
         others.partition(|it| it.not_ready_since.is_some_and(|at| at < limit));
@@ -87,6 +90,7 @@ mod tests {
         assert_eq!(check("orlop://1", None), Redundancy::Required(vec!["b".into()]));
         assert_eq!(check("orlop://1", Some(299)), Redundancy::Required(vec!["b".into()]));
         assert_eq!(check("orlop://1", Some(301)), Redundancy::NodesDown(vec!["b".into()]));
+        assert_eq!(check("containerd://1", None), Redundancy::Required(vec!["b".into()]));
         assert_eq!(check("hollow://1", None), Redundancy::SingleNode);
     }
 }

@@ -6,6 +6,7 @@ use oci::ImageName;
 use serde_json::Value;
 
 use super::Build;
+use crate::placement::EXTERNAL_RUNTIME;
 
 /// Label of a node with its architecture.
 pub(super) const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
@@ -36,6 +37,8 @@ pub struct BuildNode {
     pub is_down: bool,
     /// Whether it runs pods with `hostUsers: false`.
     pub has_user_namespaces: bool,
+    /// Whether it has an external kubelet, and so no builder.
+    pub is_external: bool,
 }
 
 /// What the user asks for.
@@ -91,6 +94,7 @@ impl BuildNode {
         let default_handler =
             handlers.find(|handler| handler["name"].as_str().unwrap_or_default().is_empty());
         let kernel = status["nodeInfo"]["kernelVersion"].as_str().and_then(kernel_version);
+        let runtime = status["nodeInfo"]["containerRuntimeVersion"].as_str();
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         let is_down = !connected.iter().any(|it| it == name)
             || conditions.any(|it| it["type"] == "Ready" && it["status"] != "True");
@@ -107,6 +111,7 @@ impl BuildNode {
             is_build_host: !node["metadata"]["labels"][BUILD_HOST].is_null(),
             taints,
             is_down,
+            is_external: runtime.is_some_and(|it| it.starts_with(EXTERNAL_RUNTIME)),
             has_user_namespaces: default_handler.is_some_and(|it| it["features"]["userNamespaces"] == true)
                 && kernel.is_none_or(|version| version >= MIN_USER_NAMESPACE_KERNEL),
         })
@@ -124,10 +129,13 @@ pub fn place(
     earlier: &[Build],
     constraints: Constraints<'_>,
 ) -> Result<Placement, PlacementError> {
-    let named: Vec<_> =
-        nodes.iter().filter(|node| constraints.node.is_none_or(|name| node.name == name)).collect();
+    let named = nodes.iter().filter(|node| constraints.node.is_none_or(|name| node.name == name));
+    let (external, named): (Vec<&BuildNode>, Vec<_>) = named.partition(|node| node.is_external);
     if named.is_empty() {
         return Err(PlacementError(match constraints.node {
+            Some(name) if !external.is_empty() => {
+                format!("node {name} has an external kubelet, which runs no builds; choose another --node")
+            }
             Some(name) => format!("node {name:?} does not exist; `orlop get nodes` lists the nodes"),
             None => "the cluster has no node that could run a build; join one with `orlop agent`".to_owned(),
         }));
@@ -226,6 +234,9 @@ mod tests {
             let mut node = json!({"metadata": {"name": parts[0], "labels": {ARCHITECTURE_LABEL: parts[1]}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}], "nodeInfo": {"kernelVersion": kernel},
                     "runtimeHandlers": [{"features": {"userNamespaces": !parts.contains(&"unable")}}]}});
+            if parts.contains(&"external") {
+                node["status"]["nodeInfo"]["containerRuntimeVersion"] = json!("containerd://1.6.20");
+            }
             if parts.contains(&"builds") {
                 node["metadata"]["labels"][BUILD_HOST] = json!("");
             }
@@ -264,6 +275,12 @@ mod tests {
         check("a:amd64:old b:amd64 c:amd64:unable", None, None, "[b] isolated=true");
         check("a:amd64:old b:amd64:down", None, None, "[a] isolated=false");
         check("a:amd64:down", None, None, "[] isolated=true");
+    }
+
+    #[test]
+    fn external_kubelet_runs_no_builds() {
+        check("a:amd64:external b:amd64", None, None, "[b]");
+        check("a:amd64:external b:amd64", Some("a"), None, "has an external kubelet");
     }
 
     #[test]
