@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use api::component::json::is_ready;
+use api_typed::external_kubelet;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use client::Client;
@@ -75,7 +76,9 @@ pub async fn delete_pods(client: &Client, node: &str) -> Result<()> {
 
 /// Runs the test of `node`. Returns a description of what has worked.
 pub async fn run(client: &Client, cluster: &Cluster, node: &str, deadline: Instant) -> Result<String> {
-    let (ready, not_ready): (Vec<_>, Vec<_>) = cluster.nodes.iter().partition(|node| is_node_ready(node));
+    // An external kubelet does not have the image.
+    let nodes = cluster.nodes.iter().filter(|node| node.label(external_kubelet::LABEL).is_none());
+    let (ready, not_ready): (Vec<_>, Vec<_>) = nodes.partition(|node| is_node_ready(node));
     for other in not_ready {
         report!("warning: node {} is not ready, so the traffic to it is not tested", other.name());
     }
