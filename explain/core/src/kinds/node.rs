@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use api_admin::restored_cluster::NOT_REPORTED;
 use api_typed::component::label_selector;
 use api_typed::condition::{Condition as _, HasConditions as _};
+use api_typed::external_kubelet;
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
 use explain_types::fix::Fix;
@@ -25,6 +26,9 @@ use crate::context::{Context, ExplainResult};
 
 /// Time after its registration in which a node is expected to become ready.
 const STARTUP: SignedDuration = SignedDuration::from_secs(120);
+
+/// Evidence about a node with an external kubelet that is not ready.
+const EXTERNAL_KUBELET: &str = "it also needs its kubelet and containerd, which are services of their own";
 
 /// Conditions that are true if something is wrong, each with its verdict, statement and advice.
 const PROBLEMS: [(&str, Verdict, &str, &str); 4] = [
@@ -171,7 +175,8 @@ fn readiness(cx: &Context<'_>, node: &Node) -> Option<Finding> {
         None => Finding::broken("NeverReported", id, "is not ready: its agent has never reported")
             .fix(check_agent),
     };
-    Some(finding.field("status.conditions").with_evidence(ready.map(describe)))
+    let kubelet = node.label(external_kubelet::LABEL).map(|_| EXTERNAL_KUBELET.to_owned());
+    Some(finding.field("status.conditions").with_evidence(ready.map(describe)).with_evidence(kubelet))
 }
 
 fn describe(condition: &NodeCondition) -> String {
