@@ -33,6 +33,7 @@ pub fn sandbox_config(
             network_files::uts_hostname(pod, node_name, cluster_domain)
         },
         host_network,
+        foreign_netns: None,
         previous_ips: pod::status(pod).pod_ips.iter().flatten().filter_map(|it| it.ip.parse().ok()).collect(),
         // The node agent reads their definitions.
         attachments: Vec::new(),

@@ -46,6 +46,9 @@ pub struct SandboxConfig {
     pub hostname: String,
     /// Use the node's network namespace.
     pub host_network: bool,
+    /// Network namespace that another container runtime has created for the pod. The sandbox then only connects it to the
+    /// pod network, and cannot have containers.
+    pub foreign_netns: Option<PathBuf>,
     /// Addresses of the pod's previous sandbox. It gets them again if they are free.
     pub previous_ips: Vec<IpAddr>,
     /// Further interfaces, on the LAN. The sandbox is not created unless all of them work.

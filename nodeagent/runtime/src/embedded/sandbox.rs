@@ -137,6 +137,11 @@ impl EmbeddedRuntime {
         fs::create_dir_all(dir.join("ns")).map_err(internal("cannot create the sandbox directory"))?;
         // Save the record first, so that a restarted agent finds the leftovers after a crash.
         self.paths.save_sandbox(record).map_err(internal("cannot save the sandbox"))?;
+        if let Some(netns) = &config.foreign_netns {
+            let socket = pin_foreign_netns(netns, &dir.join("ns/net"), runtime);
+            return Ok((Some(socket.map_err(internal("cannot open the pod's network namespace"))?), None));
+        }
+
         self.cgroups.create(&record.cgroup_path, &config.resources)?;
         if !record.host_ipc {
             let owner = record.user_namespace.map_or(0, |ids| ids.host_id);
@@ -321,6 +326,17 @@ fn default_sysctls(record: &SandboxRecord) -> BTreeMap<&'static str, String> {
         ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0".to_owned()),
         ("/proc/sys/net/ipv4/ping_group_range", groups),
     ])
+}
+
+/// Pins the network namespace of another container runtime. Returns a netlink socket in it.
+fn pin_foreign_netns(
+    source: &Path,
+    pin: &Path,
+    runtime: &tokio::runtime::Handle,
+) -> std::io::Result<Netlink> {
+    fs::File::create(pin)?;
+    hostfs::mounts::bind_mount(source, pin)?;
+    netns::run_in(Some(pin), || Netlink::in_current_namespace(runtime))?
 }
 
 fn mount_shm(path: &Path, owner: u32) -> std::io::Result<()> {

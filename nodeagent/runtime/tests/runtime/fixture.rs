@@ -210,6 +210,7 @@ impl RuntimeFixture {
             attempt: 0,
             hostname: format!("pod-{next_id}"),
             host_network: false,
+            foreign_netns: None,
             previous_ips: Vec::new(),
             attachments: Vec::new(),
             host_pid: false,
