@@ -17,8 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
 use crate::{
-    disk_check, eviction, heartbeat, housekeeping, kubelet_dir, local_provisioner, machine, node_lease,
-    node_resources, node_status, plugin_registry, pod_manager, server, tunnel, volume_updates,
+    disk_check, eviction, external_kubelet, heartbeat, housekeeping, kubelet_dir, local_provisioner, machine,
+    node_lease, node_resources, node_status, plugin_registry, pod_manager, server, tunnel, volume_updates,
 };
 
 /// Fatal error at the start of the agent.
@@ -41,6 +41,9 @@ pub enum KubeletError {
     /// The thread for heartbeats cannot be started.
     #[error("cannot start the thread for heartbeats")]
     Heartbeat(#[source] std::io::Error),
+    /// The files or sockets for an external kubelet are unusable.
+    #[error("cannot serve the external kubelet")]
+    External(#[source] std::io::Error),
 }
 
 /// Runs the agent until `shutdown` is cancelled; containers then continue to run. If [`KubeletConfig::stop`] is set, it
@@ -75,6 +78,10 @@ async fn run_kubelet(
     let limits = runtime.node_limits();
     machine::apply_limits(&mut config, &limits);
     let node = KubeletContext::new(config, client, informers, runtime, recorder);
+    if node.config.has_external_kubelet {
+        return external_kubelet::run(node, shutdown).await.map_err(KubeletError::External);
+    }
+
     let pod_limits = node.config.reserved.pod_limits(&node.machine, &limits)?;
     let _heartbeats = heartbeat::start(&node.config, node.watchdog.clone(), node.acks.clone())
         .await

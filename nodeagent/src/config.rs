@@ -35,6 +35,8 @@ pub(crate) const OWN_KUBELET_DIR: &str = "kubelet";
 pub struct KubeletConfig {
     /// Name of the node.
     pub node_name: String,
+    /// Whether the kubelet of Kubernetes runs the pods, and the agent only provides their network and the tunnel.
+    pub has_external_kubelet: bool,
     /// Directory of the node's state.
     pub data_dir: PathBuf,
     /// Existing file in `data_dir` that is opened for writing, but never changed, to detect a failed disk. `None`: no check.
@@ -143,6 +145,7 @@ impl KubeletConfig {
     pub fn new(node_name: impl Into<String>, data_dir: impl Into<PathBuf>, addresses: Vec<IpAddr>) -> Self {
         Self {
             node_name: node_name.into(),
+            has_external_kubelet: false,
             data_dir: data_dir.into(),
             disk_check_file: None,
             addresses,

@@ -13,6 +13,7 @@ mod dra_manager;
 mod endpoint_drain;
 mod eviction;
 mod executor;
+mod external_kubelet;
 #[cfg(test)]
 mod fake_grpc;
 mod heartbeat;
@@ -21,6 +22,7 @@ pub mod hollow;
 mod host_path;
 mod housekeeping;
 mod image_manager;
+mod kubelet_client;
 mod kubelet_dir;
 mod lazy_informer;
 mod local_disk;
@@ -59,6 +61,7 @@ pub use self::agent::{KubeletError, run};
 pub use self::config::{
     DEFAULT_MAX_PODS, ImageServices, KubeletConfig, NetworkObserver, PodAccess, PodFence, TunnelConfig,
 };
+pub use self::external_kubelet::cni::run_cni_plugin;
 pub use self::node_resources::measure_usage;
 pub use self::pod_logs::remove_pod_logs;
 pub use self::volume_manager::unmount_volumes;

@@ -73,6 +73,18 @@ impl PodManager {
         self.workers.lock()
     }
 
+    /// Returns the pods of the node. Those of an external kubelet have no workers.
+    pub(crate) fn bound(&self) -> Vec<Arc<Pod>> {
+        if self.node.config.has_external_kubelet {
+            return self.informer().store().iter_shared().collect();
+        }
+        self.workers().values().map(PodHandle::pod).collect()
+    }
+
+    fn informer(&self) -> SharedInformer<Pod> {
+        self.node.informers.get(ListScope::fields(format!("spec.nodeName={}", self.node.config.node_name)))
+    }
+
     /// Finds a pod by uid, or by name if `uid` is empty.
     pub(crate) fn find(&self, namespace: &str, name: &str, uid: &str) -> Option<PodHandle> {
         let workers = self.workers();
@@ -90,8 +102,7 @@ impl PodManager {
 
     /// Runs until the watch or the runtime's events end.
     pub(crate) async fn run(self: Arc<Self>) {
-        let selector = format!("spec.nodeName={}", self.node.config.node_name);
-        let pods = self.node.informers.get::<Pod>(ListScope::fields(selector));
+        let pods = self.informer();
         let runs_saved_pods = Notify::new();
         let amend_endpoints = async {
             runs_saved_pods.notified().await;

@@ -22,9 +22,9 @@ use serving::{TEXT, respond};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::config::VAR_LOG;
+use crate::kubelet_client;
 use crate::metrics::{self, cadvisor, resource};
 use crate::pod_manager::PodManager;
-use crate::pod_worker::PodHandle;
 
 const JSON: &str = "application/json";
 const PROMETHEUS: &str = ::metrics::CONTENT_TYPE;
@@ -42,6 +42,12 @@ async fn route(request: Request<Incoming>, pods: Arc<PodManager>) -> Response<Fu
     if observations::is_requested(&request) {
         let query = request.uri().query().unwrap_or_default().to_owned();
         return observations::serve(query, &pods).await;
+    }
+    if pods.node.config.has_external_kubelet && matches!(*request.method(), Method::GET | Method::HEAD) {
+        return match kubelet_client::get(&pods.node.config, request.uri().to_string()).await {
+            Ok(response) => response,
+            Err(error) => respond(StatusCode::BAD_GATEWAY, TEXT, format!("{error}\n")),
+        };
     }
     if request.uri().path() == api::history::AGENT_PATH {
         return match pods.history.report(request.uri().query().unwrap_or_default()) {
@@ -99,7 +105,7 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
 
 /// Returns a PodList of the pods that are bound to the node, as the agent has them.
 fn pods_json(pods: &PodManager) -> String {
-    let bound: Vec<_> = pods.workers().values().map(PodHandle::pod).collect();
+    let bound = pods.bound();
     let items: Vec<_> = bound.iter().map(|pod| &**pod).collect();
     json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}).to_string()
 }

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
 
@@ -105,12 +106,7 @@ impl ServerConnector {
             let connector = connector.clone();
             let name = name.clone();
             let address = address.clone();
-            async move {
-                let stream = connect_tcp(&address).await?;
-                stream.set_nodelay(true)?;
-                let stream = timeout(TLS_TIMEOUT, connector.connect(name, stream)).await??;
-                Ok::<_, io::Error>(hyper_util::rt::TokioIo::new(stream))
-            }
+            async move { handshake(connector, name, &address).await.map(hyper_util::rt::TokioIo::new) }
         });
         let channel = endpoint.connect_with_connector(connect).await?;
         self.connected_at = Some(Instant::now());
@@ -130,8 +126,9 @@ impl ServerConnector {
     /// Reads the certificate files. Returns their previous content if the disk stalls or fails.
     async fn tls(&mut self) -> Result<TlsConnector, ConnectError> {
         let config = self.config.clone();
-        let reading =
-            self.reading.get_or_insert_with(|| tokio::task::spawn_blocking(move || tls_connector(&config)));
+        let reading = self
+            .reading
+            .get_or_insert_with(|| tokio::task::spawn_blocking(move || tls_connector(&config, b"h2")));
         let mut error = ConnectError::NotRead;
         if let Ok(read) = timeout(READ_TIMEOUT, reading).await {
             self.reading = None;
@@ -142,6 +139,23 @@ impl ServerConnector {
         }
         self.tls.clone().ok_or(error)
     }
+}
+
+/// Opens one connection for an application protocol, with the current content of the certificate files.
+pub(crate) async fn connect_tls(config: TunnelConfig, protocol: &[u8]) -> io::Result<TlsStream<TcpStream>> {
+    let connector = hostfs::blocking::run(|| tls_connector(&config, protocol)).map_err(io::Error::other)?;
+    let name = ServerName::try_from(config.server_name).map_err(io::Error::other)?;
+    handshake(connector, name, &config.address).await
+}
+
+async fn handshake(
+    tls: TlsConnector,
+    name: ServerName<'static>,
+    address: &str,
+) -> io::Result<TlsStream<TcpStream>> {
+    let stream = connect_tcp(address).await?;
+    stream.set_nodelay(true)?;
+    timeout(TLS_TIMEOUT, tls.connect(name, stream)).await?
 }
 
 /// Connects to the first address of `HOST:PORT` that answers.
@@ -178,13 +192,13 @@ pub(crate) fn read_credentials(config: &TunnelConfig) -> Result<Credentials, Con
     Ok((roots, chain, key))
 }
 
-fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, ConnectError> {
+fn tls_connector(config: &TunnelConfig, protocol: &[u8]) -> Result<TlsConnector, ConnectError> {
     let (roots, chain, key) = read_credentials(config)?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut client = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)?;
-    client.alpn_protocols = vec![b"h2".to_vec()];
+    client.alpn_protocols = vec![protocol.to_vec()];
     Ok(TlsConnector::from(Arc::new(client)))
 }

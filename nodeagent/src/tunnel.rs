@@ -7,6 +7,7 @@ use std::time::Duration;
 use api_typed::object::Object as _;
 use cri::{ContainerId, ContainerState, ExecRequest, RuntimeError, SandboxId};
 use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::pod;
 use proto::tunnel::{
     Frame, Heartbeat, REGISTER, SESSION, SessionError, SessionRequest, frame, session_request,
@@ -27,6 +28,7 @@ use crate::server_connector::{KEEP_ALIVE_INTERVAL, ServerConnector, for_each_ser
 use crate::{netns_tcp, server};
 
 mod exec;
+mod external;
 mod logs;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -125,9 +127,12 @@ async fn serve_session(
         }
     });
 
-    if let Err(HttpError(code, message)) =
+    let result = if pods.node.config.has_external_kubelet {
+        external::serve_request(session_request.request, frames_in, &frames, &pods).await
+    } else {
         serve_request(session_request.request, frames_in, &frames, &pods).await
-    {
+    };
+    if let Err(HttpError(code, message)) = result {
         send(&frames, frame::Frame::Error(SessionError { code, message })).await;
     }
 
@@ -178,7 +183,7 @@ async fn serve_request(
         Some(session_request::Request::PortForward(forward)) => {
             let handle = find_pod(pods, &forward.namespace, &forward.pod, &forward.uid)?;
             let port = u16::try_from(forward.port).map_err(|_| HttpError(400, "invalid port".into()))?;
-            copy_bidirectional(connect_to_pod(pods, &handle, port).await?, incoming, frames).await
+            copy_bidirectional(connect_to_pod(pods, &handle.pod(), port).await?, incoming, frames).await
         }
         Some(session_request::Request::KubeletApi(_)) => {
             let (client_io, server_io) = tokio::io::duplex(CHUNK_BYTES);
@@ -193,7 +198,7 @@ async fn serve_request(
         }
         Some(session_request::Request::Build(build)) => {
             let handle = find_pod(pods, &build.namespace, &build.pod, &build.uid)?;
-            let sandbox = ready_sandbox(pods, &handle).await?;
+            let sandbox = ready_sandbox(pods, &handle.pod()).await?;
             let pod = RunningBuildPod::new(pods.node.clone(), handle.pod(), sandbox)
                 .await
                 .map_err(to_http_error)?;
@@ -212,8 +217,7 @@ fn image_services(pods: &PodManager) -> Result<&dyn ImageServices, HttpError> {
 }
 
 /// Returns the current sandbox of a pod.
-async fn ready_sandbox(pods: &PodManager, handle: &PodHandle) -> Result<SandboxId, HttpError> {
-    let pod = handle.pod();
+async fn ready_sandbox(pods: &PodManager, pod: &Pod) -> Result<SandboxId, HttpError> {
     let sandboxes = pods.node.runtime.list_sandboxes().await.map_err(to_http_error)?;
     let sandbox =
         sandboxes.into_iter().filter(|it| it.ready && it.pod_uid == pod.uid()).max_by_key(|it| it.attempt);
@@ -234,7 +238,7 @@ fn to_http_error(error: RuntimeError) -> HttpError {
     }
 }
 
-fn default_container(pod: &k8s_openapi::api::core::v1::Pod, named: &str) -> String {
+fn default_container(pod: &Pod, named: &str) -> String {
     let first = pod::spec(pod).containers.first().map(|it| it.name.clone()).unwrap_or_default();
     if named.is_empty() { first } else { named.to_owned() }
 }
@@ -260,8 +264,8 @@ fn running_container(
 
 /// Connects to a pod's port from inside its network namespace, so that servers that listen only on loopback are
 /// reachable.
-async fn connect_to_pod(pods: &PodManager, handle: &PodHandle, port: u16) -> Result<TcpStream, HttpError> {
-    let sandbox = ready_sandbox(pods, handle).await?;
+async fn connect_to_pod(pods: &PodManager, pod: &Pod, port: u16) -> Result<TcpStream, HttpError> {
+    let sandbox = ready_sandbox(pods, pod).await?;
     let netns = pods.node.runtime.network_namespace(&sandbox).await.map_err(to_http_error)?;
     let connect_to =
         |ip: IpAddr| netns_tcp::connect(netns.as_deref(), SocketAddr::new(ip, port), CONNECT_TIMEOUT);

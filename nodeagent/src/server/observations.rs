@@ -57,6 +57,8 @@ enum ObserveError {
     OtherDns,
     #[error("the node does not observe its network")]
     NoObserver,
+    #[error("its node has an external kubelet")]
+    ExternalKubelet,
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
     #[error(transparent)]
@@ -86,12 +88,15 @@ async fn observe(query: &str, pods: &PodManager) -> Result<String, ObserveError>
     let query = api::url_encoding::decode_segment(query).ok_or(ObserveError::InvalidQuery)?;
     let node: &KubeletContext = &pods.node;
     let json = match serde_json::from_str::<NodeQuery>(&query).map_err(|_| ObserveError::InvalidQuery)? {
-        NodeQuery::Sockets(uid) => serde_json::to_string(&sockets_of(node, &find(pods, &uid)?.pod()).await?),
+        NodeQuery::Usage(_) | NodeQuery::KeptLog(_) if node.config.has_external_kubelet => {
+            return Err(ObserveError::ExternalKubelet);
+        }
+        NodeQuery::Sockets(uid) => serde_json::to_string(&sockets_of(node, &*bound(pods, &uid)?).await?),
         NodeQuery::FailedLookups(uid) => {
-            serde_json::to_string(&failed_lookups(node, &find(pods, &uid)?.pod()).await?)
+            serde_json::to_string(&failed_lookups(node, &*bound(pods, &uid)?).await?)
         }
         NodeQuery::PolicyDrops(uid) => {
-            serde_json::to_string(&policy_drops(node, &find(pods, &uid)?.pod()).await?)
+            serde_json::to_string(&policy_drops(node, &*bound(pods, &uid)?).await?)
         }
         NodeQuery::Usage(uid) => serde_json::to_string(&usage(node, &find(pods, &uid)?).await?),
         NodeQuery::Storage => serde_json::to_string(&storage(pods).await?),
@@ -109,6 +114,10 @@ fn find(pods: &PodManager, uid: &str) -> Result<PodHandle, ObserveError> {
     pods.workers().get(uid).cloned().ok_or(ObserveError::NotRunning)
 }
 
+fn bound(pods: &PodManager, uid: &str) -> Result<Arc<Pod>, ObserveError> {
+    pods.bound().into_iter().find(|pod| pod.uid() == uid).ok_or(ObserveError::NotRunning)
+}
+
 fn observer(node: &KubeletContext) -> Result<Arc<dyn NetworkObserver>, ObserveError> {
     node.config.network_observer.clone().ok_or(ObserveError::NoObserver)
 }
@@ -124,6 +133,11 @@ async fn sandbox(node: &KubeletContext, pod: &Pod) -> Result<SandboxStatus, Obse
 }
 
 async fn sockets_of(node: &KubeletContext, pod: &Pod) -> Result<Vec<ListeningSocket>, ObserveError> {
+    // The kernel does not have the sockets of a sandboxed runtime.
+    if node.config.has_external_kubelet && pod::spec(pod).runtime_class_name.is_some() {
+        return Err(ObserveError::ExternalKubelet);
+    }
+
     let sandbox = sandbox(node, pod).await?;
     let netns = node.runtime.network_namespace(&sandbox.id).await?.ok_or(ObserveError::HostNetwork)?;
     Ok(netns_tcp::run_in(&netns, netns_tcp::read_sockets).await?)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_typed::log_search::NodeSearch;
+use api_typed::log_search::{NodeSearch, Record};
 use cri::{ContainerState, ContainerStatus};
 use jiff::Timestamp;
 use nodeagent_core::lifecycle::PodWorkerState;
@@ -40,8 +40,15 @@ pub(super) async fn search(
     }
     send(frames, frame::Frame::Ready(true)).await;
 
+    if pods.node.config.has_external_kubelet {
+        let mut notice = Vec::new();
+        let message = "nodes with an external kubelet have no lines of deleted pods or of compressed files";
+        Record::Notice { message: message.to_owned() }.write(&mut notice);
+        send(frames, frame::Frame::Data(notice)).await;
+    }
+
     let logs = pods.node.logs.clone();
-    let bound: Vec<_> = pods.workers().values().map(PodHandle::pod).collect();
+    let bound = pods.bound();
     let (sender, chunks) = mpsc::channel(4);
     let searcher = tokio::task::spawn_blocking(move || {
         let _permit = permit;

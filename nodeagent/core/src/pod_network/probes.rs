@@ -38,15 +38,16 @@ pub fn peers<'a>(
 }
 
 /// Returns whether a node may begin to answer probes: the API shows none of its `pods` as ready with a container that
-/// does not run. After a reboot it does, and other nodes would send traffic to these pods again.
+/// does not run. After a reboot it does, and other nodes would send traffic to these pods again. The containers of an
+/// external kubelet are not known, and do not count.
 pub fn may_answer<'a>(pods: impl Iterator<Item = &'a Pod>, containers: &[ContainerStatus]) -> bool {
     let running = containers.iter().filter(|it| matches!(it.state, ContainerState::Running { .. }));
     let running: BTreeSet<&str> = running.map(|container| container.id.0.as_str()).collect();
     pods.filter(|it| pod::is_ready(it))
         .flat_map(pod::container_statuses)
         .filter(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()))
-        .filter_map(|status| status.container_id.as_deref()?.split_once("://"))
-        .all(|(_, id)| running.contains(id))
+        .filter_map(|status| status.container_id.as_deref()?.strip_prefix("orlop://"))
+        .all(|id| running.contains(id))
 }
 
 /// Returns a strategic merge patch for the status of `node`, or `None` if its condition needs no change.
@@ -143,5 +144,8 @@ mod tests {
         assert!(!may_answer([pod("True")].iter(), &[running("2")]));
         assert!(may_answer([pod("True")].iter(), &[running("1")]));
         assert!(may_answer([pod("False")].iter(), &[]));
+
+        let external = json!(pod("True")).to_string().replace("orlop://", "containerd://");
+        assert!(may_answer([serde_json::from_str::<Pod>(&external).unwrap()].iter(), &[]));
     }
 }

@@ -1,0 +1,109 @@
+//! The CNI plugin `orlop` (<https://www.cni.dev/docs/spec/>). It passes each call to the agent, which connects the pod
+//! like one of its own: with the source filter, and with NetworkPolicies from the first packet on.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use api_typed::external_kubelet::missing_feature;
+use k8s_openapi::api::core::v1::Pod;
+use nodeagent_core::cri_config::sandbox_config;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
+
+use super::files::failed;
+use crate::context::KubeletContext;
+use crate::kubelet_client::RequestError;
+
+/// Socket of the agent. Only root can enter its directory.
+const SOCKET: &str = "/run/orlop-kubelet/cni.sock";
+/// Label of a sandbox with the ID that the other container runtime has for it.
+const ID_LABEL: &str = "orlop.dev/cni-container-id";
+
+/// Environment variables of a call.
+type Call = BTreeMap<String, String>;
+
+/// Runs the plugin, if a container runtime has started this process as one.
+pub fn run_cni_plugin() -> Option<ExitCode> {
+    std::env::var_os("CNI_COMMAND").filter(|_| std::env::args_os().len() == 1)?;
+
+    let result = ask_agent().unwrap_or_else(|error| failure(&format!("cannot ask the Orlop agent: {error}")));
+    println!("{result}");
+    Some(if result["code"].is_null() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn ask_agent() -> io::Result<Value> {
+    let names = ["CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_ARGS"];
+    let call = BTreeMap::from(names.map(|name| (name, std::env::var(name).unwrap_or_default())));
+
+    let socket = std::os::unix::net::UnixStream::connect(SOCKET)?;
+    serde_json::to_writer(&socket, &call)?;
+    socket.shutdown(std::net::Shutdown::Write)?;
+    Ok(serde_json::from_reader(&socket)?)
+}
+
+fn failure(message: &str) -> Value {
+    json!({"cniVersion": "1.0.0", "code": 999, "msg": message})
+}
+
+/// Answers the calls of the plugin.
+pub(super) async fn serve(node: &Arc<KubeletContext>) -> io::Result<()> {
+    hostfile::ignore_not_found(std::fs::remove_file(SOCKET))?;
+    let listener = UnixListener::bind(SOCKET).map_err(failed(SOCKET))?;
+    loop {
+        // The plugin reports an error of the connection.
+        tokio::spawn(answer(node.clone(), listener.accept().await?.0));
+    }
+}
+
+async fn answer(node: Arc<KubeletContext>, mut plugin: UnixStream) -> io::Result<()> {
+    let mut call = Vec::new();
+    plugin.read_to_end(&mut call).await?;
+    let call: Call = serde_json::from_slice(&call)?;
+
+    let result = match execute(&node, &call).await {
+        Ok(result) => result,
+        Err(error) => failure(&hostnet::error_chain(&*error)),
+    };
+    plugin.write_all(result.to_string().as_bytes()).await
+}
+
+async fn execute(node: &KubeletContext, call: &Call) -> Result<Value, RequestError> {
+    let variable = |name: &str| call.get(name).map_or("", String::as_str);
+    let id = variable("CNI_CONTAINERID");
+    if variable("CNI_COMMAND") == "DEL" {
+        let sandboxes = node.runtime.list_sandboxes().await?;
+        if let Some(it) = sandboxes.iter().find(|it| it.labels.get(ID_LABEL).is_some_and(|own| own == id)) {
+            node.runtime.remove_sandbox(&it.id).await?;
+        }
+    }
+    if variable("CNI_COMMAND") != "ADD" {
+        return Ok(json!({"cniVersion": "1.0.0", "supportedVersions": ["1.0.0"]}));
+    }
+
+    // The scheduler sends no such pod here, but a pod can also name its node.
+    let argument = |key: &str| variable("CNI_ARGS").split(';').find_map(|pair| pair.strip_prefix(key));
+    let name = argument("K8S_POD_NAME=").ok_or("the container belongs to no pod")?;
+    let pod: Pod = node.client.get(argument("K8S_POD_NAMESPACE="), name).await?;
+    if let Some(feature) = missing_feature(&pod) {
+        return Err(
+            format!("this node has an external kubelet, which lacks {feature}; choose another node").into()
+        );
+    }
+
+    let mut config = sandbox_config(&pod, 0, &node.config.node_name, &node.config.cluster_domain, None);
+    config.labels.insert(ID_LABEL.to_owned(), id.to_owned());
+    config.foreign_netns = Some(variable("CNI_NETNS").into());
+    Ok(added(variable("CNI_NETNS"), &node.runtime.run_sandbox(config).await?.ips))
+}
+
+/// Returns the result of `ADD`.
+fn added(netns: &str, ips: &[IpAddr]) -> Value {
+    let ips = Value::from_iter(
+        ips.iter().map(|ip| json!({"interface": 0, "address": hostnet::IpNet::from(*ip).to_string()})),
+    );
+    json!({"cniVersion": "1.0.0", "interfaces": [{"name": "eth0", "sandbox": netns}], "ips": ips})
+}
