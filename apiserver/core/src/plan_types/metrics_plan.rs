@@ -11,6 +11,9 @@ use serde_json::{Value, json};
 use crate::object::meta;
 use crate::response::Response;
 
+/// Interval at which the kubelet of Kubernetes measures by default.
+const KUBELET_WINDOW_SECONDS: f64 = 10.0;
+
 /// Query for the resource usage of nodes or pods.
 #[derive(Debug)]
 pub struct MetricsPlan {
@@ -43,8 +46,8 @@ pub struct StatsSummary {
     node: ResourceStats,
     /// Usage of its pods.
     pods: Vec<PodStats>,
-    /// Seconds over which rates were measured.
-    window_seconds: f64,
+    /// Seconds over which rates were measured. An external kubelet does not report it.
+    window_seconds: Option<f64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -177,7 +180,8 @@ fn metrics_item(target: &MetricsTarget, summary: &StatsSummary, at: Timestamp) -
     let mut metadata = target.metadata.clone();
     let at = api::time::format(at);
     metadata["creationTimestamp"] = at.clone().into();
-    json!({"metadata": metadata, "timestamp": at, "window": format!("{:.3}s", summary.window_seconds)})
+    let window = summary.window_seconds.unwrap_or(KUBELET_WINDOW_SECONDS);
+    json!({"metadata": metadata, "timestamp": at, "window": format!("{window:.3}s")})
 }
 
 fn usage(stats: &ResourceStats) -> Option<Value> {
