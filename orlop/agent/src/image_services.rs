@@ -1,21 +1,31 @@
-//! Connects the node agent to the blob store and the builder.
+//! Opens the image store, and connects the node agent to the blob store and the builder.
 
 use std::fmt;
-use std::path::Path;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use api_typed::external_kubelet::DEMO_IMAGE;
 use builder::{Builder, ContainerApi, Containers};
 use cri::RuntimeError;
 use cri::build::{BuildPod, ContainerFiles};
 use futures::future::BoxFuture;
-use image::{BlobStore, ImageStore};
+use image::{BlobStore, ImageStore, ImageStoreConfig, SelfImage};
 use nodeagent::ImageServices;
 use runtime::EmbeddedRuntime;
 use tokio::io::DuplexStream;
 
 /// Directory of the build cache, in the node's state directory.
 const BUILDS_DIR: &str = "builds";
+/// Tags of the demo image.
+const DEMO_RELEASES: [&str; 2] = ["v1", "v2"];
+/// Maximum number of image layers to download at the same time.
+const PARALLEL_LAYERS: usize = 3;
+/// File with mirrors, TLS settings and credentials of image registries.
+const REGISTRIES_FILE: &str = "/etc/orlop/registries.yaml";
+/// Environment variable with another path for [`REGISTRIES_FILE`].
+const REGISTRIES_VARIABLE: &str = "ORLOP_REGISTRIES";
 
 /// Blob store and builder of a node.
 pub(crate) struct NodeImageServices {
@@ -26,6 +36,33 @@ pub(crate) struct NodeImageServices {
 
 /// Containers of the embedded runtime.
 struct RuntimeContainers(Arc<EmbeddedRuntime>);
+
+/// Opens the node's image store. The demo images are packed when a pod needs them.
+pub(crate) async fn open_images(
+    content_dir: PathBuf,
+    namespace: String,
+    node_address: Option<IpAddr>,
+) -> Result<Arc<ImageStore>> {
+    let opened = tokio::task::spawn_blocking(move || {
+        ImageStore::open(ImageStoreConfig {
+            content_dir,
+            namespace,
+            registries_file: std::env::var_os(REGISTRIES_VARIABLE)
+                .map_or(REGISTRIES_FILE.into(), PathBuf::from),
+            parallel_layers: PARALLEL_LAYERS,
+            node_address,
+        })
+    });
+    let store = opened.await??;
+    let demo = DEMO_RELEASES.map(|release| SelfImage {
+        reference: format!("{DEMO_IMAGE}:{release}"),
+        arguments: vec!["internal".to_owned(), "workload".to_owned()],
+        env: vec![("RELEASE".to_owned(), release.to_owned())],
+        labels: Default::default(),
+    });
+    demo.into_iter().try_for_each(|image| store.register_self_image(image))?;
+    Ok(store)
+}
 
 impl NodeImageServices {
     /// Opens the builder, which removes what the builds of a previous agent have left.

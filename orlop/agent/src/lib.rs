@@ -10,6 +10,7 @@ mod cluster_images;
 mod disk_cache;
 pub mod dns_sockets;
 pub mod doctor;
+mod external_kubelet;
 mod gateway_args;
 mod gateway_config;
 mod host_args;
@@ -43,9 +44,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::image::{ImageStore, ImageStoreConfig, SelfImage};
 use anyhow::{Context, Result, bail};
-use api_typed::external_kubelet::DEMO_IMAGE;
 use clap::Args;
 use client::disk_cache::DiskCache;
 use client::{Client, InformerFactory};
@@ -63,23 +62,16 @@ use config::{data_dir, lock_file};
 use dns_sockets::SocketHolder;
 use gateway_config::{NodeGateway, Surroundings};
 pub use host_args::HostArgs;
-use image_services::NodeImageServices;
+use image_services::{NodeImageServices, open_images};
 use network_observer::NodeObserver;
 pub use node_args::NodeArgs;
+pub use nodeagent::run_cni_plugin;
 use server_agent::ServerAgent;
 use stop::{StopMode, StopRequests};
 use wireguard_process::{Supervisor, WireGuard};
 
-/// Tags of the demo image.
-pub const DEMO_RELEASES: [&str; 2] = ["v1", "v2"];
-/// Maximum number of image layers to download at the same time.
-const PARALLEL_LAYERS: usize = 3;
 /// Time that the node agent has to exit while its pods continue to run. It updates the replicas of their volumes first.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// File with mirrors, TLS settings and credentials of image registries.
-const REGISTRIES_FILE: &str = "/etc/orlop/registries.yaml";
-/// Environment variable with another path for [`REGISTRIES_FILE`].
-const REGISTRIES_VARIABLE: &str = "ORLOP_REGISTRIES";
 
 /// Arguments of `orlop agent`.
 #[derive(Args, Clone, Debug)]
@@ -176,7 +168,9 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
         NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,
         NodeKind::Embedded { netns, state_dir, .. } => {
             if netns.is_none() {
-                if !runtime::has_state(state_dir) {
+                let is_new = !runtime::has_state(state_dir);
+                external_kubelet::check_unchanged(state_dir, is_new, flags.external_kubelet)?;
+                if is_new {
                     host_networks::check_for_new_node(&file.networks).await?;
                 }
                 config::oom_score::lower_or_warn();
@@ -495,33 +489,6 @@ fn exit_with(mode: Option<StopMode>) -> Result<()> {
     }
 }
 
-/// Opens the node's image store. The demo images are packed when a pod needs them.
-async fn open_images(
-    content_dir: PathBuf,
-    namespace: String,
-    node_address: Option<IpAddr>,
-) -> Result<Arc<ImageStore>> {
-    let opened = tokio::task::spawn_blocking(move || {
-        ImageStore::open(ImageStoreConfig {
-            content_dir,
-            namespace,
-            registries_file: std::env::var_os(REGISTRIES_VARIABLE)
-                .map_or(REGISTRIES_FILE.into(), PathBuf::from),
-            parallel_layers: PARALLEL_LAYERS,
-            node_address,
-        })
-    });
-    let store = opened.await??;
-    let demo = DEMO_RELEASES.map(|release| SelfImage {
-        reference: format!("{DEMO_IMAGE}:{release}"),
-        arguments: vec!["internal".to_owned(), "workload".to_owned()],
-        env: vec![("RELEASE".to_owned(), release.to_owned())],
-        labels: Default::default(),
-    });
-    demo.into_iter().try_for_each(|image| store.register_self_image(image))?;
-    Ok(store)
-}
-
 fn kubelet_config(
     file: &AgentConfig,
     flags: &NodeArgs,
@@ -535,6 +502,7 @@ fn kubelet_config(
     let mut config =
         nodeagent::KubeletConfig::new(name, state_dir, overlay_addresses.unwrap_or(vec![*address]));
     config.disk_check_file = Some(state_dir.join(data_dir::AGENT_LOCK));
+    config.has_external_kubelet = flags.external_kubelet;
     config.netns = netns.clone();
     config.denies_egress = file.networks.denies_egress();
     config.cluster_dns = file.networks.dns_ips();

@@ -11,6 +11,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::host_args::HostArgs;
 
+/// Flags that only the built-in kubelet obeys.
+const KUBELET_FLAGS: [&str; 10] = [
+    "node_external_ip",
+    "shutdown_grace_period",
+    "shutdown_grace_period_critical_pods",
+    "pod_max_pids",
+    "max_pods",
+    "system_reserved",
+    "kube_reserved",
+    "eviction_hard",
+    "eviction_pressure_transition_period",
+    "kubelet_port",
+];
+
 /// Flags of a node.
 #[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Node")]
@@ -41,6 +55,10 @@ pub struct NodeArgs {
     /// Do not run the service proxy and DNS in the agent; use `orlop kube-proxy`
     #[arg(long)]
     pub disable_proxy: bool,
+    /// Leave the pods to the kubelet of Kubernetes and containerd. The agent provides their network, and writes the
+    /// kubelet's configuration to /run/orlop-kubelet. A node cannot change this after it has joined
+    #[arg(long, conflicts_with_all = KUBELET_FLAGS)]
+    pub external_kubelet: bool,
     /// Flags for how the node uses its host.
     #[command(flatten)]
     pub host: HostArgs,
@@ -126,6 +144,12 @@ mod tests {
             json!([{"key": "b", "effect": "NoExecute"}, {"key": "b", "value": "2", "effect": "NoSchedule"}])
         );
         assert!(node.is_customized() && !parse("").unwrap().is_customized());
+    }
+
+    #[test]
+    fn external_kubelet_excludes_the_flags_that_it_would_ignore() {
+        assert!(parse("--external-kubelet --node-label a=1").unwrap().external_kubelet);
+        assert!(parse("--external-kubelet --max-pods 50").is_err());
     }
 
     #[test]
