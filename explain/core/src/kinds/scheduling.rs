@@ -268,7 +268,14 @@ impl Unschedulable<'_> {
             Obstacle::NoTopologyLabel => self.no_topology_label(node, subject),
             Obstacle::ClaimInUse => self.claim_in_use(),
             Obstacle::VolumeElsewhere | Obstacle::Storage => self.storage(node, reason),
-            Obstacle::Runtime | Obstacle::Other => {
+            Obstacle::Runtime => self
+                .about_template(
+                    "RuntimeLacksFeature",
+                    "spec",
+                    format!("cannot run on {}: {reason}", node.name),
+                )
+                .advice("add a node that has it, or keep the pods of a DaemonSet away with a node affinity"),
+            Obstacle::Other => {
                 Finding::broken("Rejected", self.template.object.clone(), format!("is rejected: {reason}"))
             }
         };
