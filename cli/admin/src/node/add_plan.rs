@@ -6,6 +6,7 @@ use admin_client::is_same_cluster;
 use api::names::is_dns1123_subdomain;
 use api_admin::certificates::cluster_of_pem;
 use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
+use api_typed::external_kubelet;
 use api_typed::node::PROMOTION_ANNOTATION;
 use api_typed::object::Object as _;
 use kubectl::error::{Result, message};
@@ -113,6 +114,8 @@ fn check_promotion(node: &str, facts: &HostFacts, cluster: &Cluster) -> Result<(
     // The release that reports the CIDRs is the first one that hands a Node to a server.
     let obstacle = if cluster.network.pod_cidrs.is_empty() {
         "the servers have an earlier release"
+    } else if cluster.node(node).is_some_and(|it| it.label(external_kubelet::LABEL).is_some()) {
+        "it has an external kubelet"
     } else if facts.get("agent-movable").is_empty() {
         "/var/lib/orlop-agent cannot be renamed to /var/lib/orlop: one is a mount point or on another file system, or the second is not empty"
     } else {

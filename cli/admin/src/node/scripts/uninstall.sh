@@ -6,6 +6,14 @@ if ! flock -n "$data/lock" true; then
     echo "a server that systemd has not started is running in $data; stop it"
     exit 1
 fi
+# The agent of an external kubelet writes this file. Only the pods of DaemonSets are left after the drain.
+if [ -e /etc/cni/net.d/00-orlop.conflist ]; then
+    output=$(systemctl disable --now orlop-kubelet.service 2>&1) || echo "stop the kubelet yourself: $output"
+    for task in $(ctr --namespace k8s.io tasks list --quiet); do
+        ctr --namespace k8s.io tasks kill --signal SIGKILL "$task" || true
+    done
+    rm -f /etc/systemd/system/orlop-kubelet.service /usr/lib/cni/orlop /opt/cni/bin/orlop /etc/cni/net.d/00-orlop.conflist
+fi
 if [ -d "$data/nodes" ]; then
     # A server that was removed has exited by itself, and its agent may still be stopping. `reset` reports one that runs on.
     for lock in "$data"/nodes/*/agent.lock; do
