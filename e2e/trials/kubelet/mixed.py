@@ -5,7 +5,7 @@ The cases run one after the other, and each leaves the cluster sound. See ../../
 import atexit, json, os, shlex, sys, threading, types
 
 from hosts import support
-from lib import images
+from lib.images import archive as write_archive
 
 sys.path.append(os.path.dirname(os.path.abspath(support.LAB)))
 from kubelet_host import KubeletHost, guide  # noqa: E402
@@ -23,7 +23,7 @@ class Cluster:
         self.t, self.lab = t, support.Lab(types.SimpleNamespace(work=work, until=t.until), 'server,box=public')
         atexit.register(self.lab.lab, 'down')
         self.box, archive = KubeletHost(work + '/lab', 'box'), work + '/base.tar'
-        images.archive(archive, IMAGE, [t.base], {})
+        write_archive(archive, IMAGE, [t.base], {})
         for host in ('server', 'box'):
             self.lab.lab('install', host, t.orlop)
 

@@ -138,7 +138,7 @@ def delete(t, name):
     uid = t.pod(name)['metadata']['uid']
     t.api('DELETE', f'{PODS}/{name}')
     is_gone = t.until(lambda: t.pod(name).get('metadata', {}).get('uid') != uid, 40)
-    t.want(is_gone, f'{name} is still terminating: {t.why(name)}')
+    t.want(is_gone, is_gone or f'{name} is still terminating: {t.why(name)}')
 
 
 def shell(t, name, script, seconds=30):

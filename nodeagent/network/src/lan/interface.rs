@@ -66,7 +66,7 @@ impl Interface {
                 dhcp.run(&self.netns, link, limit).await.map_err(NetError::of("ask for a DHCP lease"))?;
                 let Some(lease) = dhcp.client.lease() else {
                     self.keep_only(link, Vec::new()).await?;
-                    return Err(no_lease(had_lease));
+                    return Err(no_lease(had_lease, &self.config.parent));
                 };
                 gateways.extend(lease.router.map(IpAddr::V4));
                 let seconds = u32::try_from(dhcp.remaining(lease).as_secs()).unwrap_or(u32::MAX);
@@ -226,13 +226,14 @@ async fn index_of(netlink: &Netlink, name: &str) -> Result<u32, NetError> {
     netlink.index_of(name).await?.ok_or_else(|| NetError::new(format!("find {name}"), "it was removed"))
 }
 
-fn no_lease(had_lease: bool) -> NetError {
-    let silent = "no DHCP server has answered; check that one runs in the network of the parent interface. Wi-Fi and \
-                  most clouds and hypervisors drop the frames of further MAC addresses";
-    NetError::new(
-        "get a DHCP lease",
-        if had_lease { "the previous one has expired or was refused" } else { silent },
-    )
+fn no_lease(had_lease: bool, parent: &str) -> NetError {
+    let parent = if parent.is_empty() { "the node's default route" } else { parent };
+    let silent = format!(
+        "no DHCP server has answered; check that one runs in the network of {parent}. Wi-Fi and most clouds and \
+         hypervisors drop the frames of further MAC addresses"
+    );
+    let reason = if had_lease { "the previous one has expired or was refused".to_owned() } else { silent };
+    NetError::new("get a DHCP lease", reason)
 }
 
 /// Returns the MAC address of a host that has the address of a probe, or probes for it too.
