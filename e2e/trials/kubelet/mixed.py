@@ -118,7 +118,7 @@ def network(t, c):
     for source in addresses:
         for target, address in addresses.items():
             c.reaches('on-' + source, address, 'on-' + target)
-            c.reaches('on-' + source, 'on-' + target, 'on-' + target, 80)
+            c.reaches('on-' + source, f'on-{target}.{t.ns}', 'on-' + target, 80)
     c.ok('exec on-box -- nc -w 3 kubernetes.default.svc.cluster.local 443 -e true')
     seen = c.ok(f'get --raw /api/v1/namespaces/{t.ns}/services/on-box/proxy/')
     t.want(seen == 'on-box', 'the proxy of the API server: ' + seen)
@@ -162,7 +162,8 @@ def streams(t, c):
         code, output = c.lab.run('server', f"{client} -n {t.ns} exec -i web -- sh -c 'wc -c; exit 7'", 'x' * 300000, 30)
         t.want(code == 7 and output.startswith('300000'), f'{client}: {code} {output}')
     t.want(c.orlop('exec web -- /absent')[0], 'an absent program succeeds')
-    c.pod('reader', 'box', script='read line; echo "got $line"; sleep 2', container={'stdin': True}, restartPolicy='Never')
+    # Without stdinOnce, containerd ends the output with the input.
+    c.pod('reader', 'box', script='read line; echo "got $line"; sleep 2', container={'stdin': True, 'stdinOnce': True}, restartPolicy='Never')
     t.want('got hello' in c.orlop('attach -i reader', 'hello\n', 30)[1], 'attach does not pass input and output')
 
     t.want(c.forwarded('web', 8081) == 'web', 'port-forward does not reach the loopback address')
