@@ -234,9 +234,10 @@ def gvisor(t, c):
 def revocation(t, c):
     c.pod('web', 'box')
     c.ok('delete node box')
-    read = ("curl -s --noproxy '*' --http2 -o /dev/null -w '%{http_code}' --cacert $F --cert $F --resolve localhost:10252:127.0.0.1 "
+    read = ("curl -sS --noproxy '*' --http2 -o /dev/null -w '%{http_code}' --cacert $F --cert $F --resolve localhost:10252:127.0.0.1 "
             'https://localhost:10252/api/v1/services')
-    c.until(lambda: c.lab.run('box', 'F=/run/orlop-kubelet/tls.pem; ' + read)[1] == '403', 'the relay still has access', 10)
+    relayed = lambda: c.lab.run('box', 'F=/run/orlop-kubelet/tls.pem; ' + read)
+    c.until(lambda: relayed()[1] == '403', lambda: f'the relay answers {relayed()}', 10)
     direct = f"curl -sk --noproxy '*' --cert /run/orlop-kubelet/tls.pem https://{c.lab.public['server']}:6443/api/v1/services"
     t.want('ServiceList' not in c.lab.run('box', direct)[1], 'the key of the kubelet is a key to the cluster')
     c.until(lambda: c.tasks() == 0, 'the pods of the deleted Node still run', 180)
