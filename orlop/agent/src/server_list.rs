@@ -10,6 +10,7 @@ use api_admin::restored_cluster::OTHER_CLUSTER;
 use client::{Client, ClientError, SharedInformer};
 use config::server_discovery::{self, SEARCH_INTERVAL};
 use http::Method;
+use ipnet::IpNet;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent::TunnelConfig;
 use nodeagent_core::api_servers;
@@ -69,6 +70,11 @@ pub async fn follow(
             let mut current = api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes"));
             if let Some(wireguard) = &wireguard {
                 let servers = &wireguard.status.borrow().servers;
+                // A deleted node keeps its direct addresses: it must see that its pods are deleted.
+                if file.networks.overlay_cidrs().is_ok_and(|cidrs| is_cut_off(&current, servers, &cidrs)) {
+                    continue;
+                }
+
                 // The endpoints have only addresses of the primary family.
                 let is_left_out = |address: &String| {
                     address
@@ -102,6 +108,13 @@ pub async fn follow(
             warn!("cannot save the API server list: {error:#}");
         }
     }
+}
+
+/// Returns whether there are endpoints in the overlay network, but WireGuard knows no server in it.
+fn is_cut_off(endpoints: &[String], servers: &[ServerStatus], overlay_cidrs: &[IpNet]) -> bool {
+    let mut addresses = endpoints.iter().flat_map(|endpoint| endpoint.parse::<SocketAddr>());
+    servers.iter().all(|server| server.addresses.overlay.is_none())
+        && addresses.any(|address| overlay_cidrs.iter().any(|cidr| cidr.contains(&address.ip())))
 }
 
 /// Replaces an endpoint by the address at which this host has reached that server. An endpoint is usually an overlay
@@ -193,4 +206,21 @@ async fn read_ca(client: &Client) -> Option<Result<String, ClientError>> {
     let request = Client::new_request(Method::GET, api_admin::CA).ok()?;
     // Error ignored: it is the timeout.
     tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request)).await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_cut_off_if_wireguard_knows_no_server_behind_the_endpoints() {
+        let check = |endpoint: &str, overlay: Option<&str>| {
+            let mut server = ServerStatus::default();
+            server.addresses.overlay = overlay.map(str::to_owned);
+            is_cut_off(&[endpoint.to_owned()], &[server], &["10.243.0.0/16".parse().unwrap()])
+        };
+        assert!(check("10.243.0.1:6443", None));
+        assert!(!check("10.243.0.1:6443", Some("10.243.0.1:6443")));
+        assert!(!check("203.0.113.2:6443", None));
+    }
 }
