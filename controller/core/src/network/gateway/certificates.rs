@@ -94,7 +94,12 @@ pub fn of_ingress<'a>(
                 found.add_without_secret(hostname, tls)
             }
             None => {
-                match leaves.iter().find(|(_, leaf)| leaf.names.iter().any(|name| covers(name, hostname))) {
+                // An expired certificate must not displace a valid default one.
+                let is_usable = |leaf: &Leaf| {
+                    leaf.names.iter().any(|name| covers(name, hostname))
+                        && leaf.problem(hostname, &|time| tls.is_past(time)).is_none()
+                };
+                match leaves.iter().find(|(_, leaf)| is_usable(leaf)) {
                     Some((name, _)) => by_secret.entry(*name).or_default().extend([hostname]),
                     None => found.add_fallback(hostname, fallback, tls),
                 }

@@ -145,6 +145,11 @@ fn certificate_also_serves_a_hostname_that_its_entry_does_not_list() {
         assert_eq!(served(&mut cluster).iter().any(|line| line.starts_with(&https)), is_covered);
         let redirect = Filter::Redirect(Redirect::to_https());
         assert_eq!(http_routes(&mut cluster)[0].filters.contains(&redirect), is_covered);
+
+        // The certificates of rcgen expire in the year 4096.
+        cluster.now = "4097-01-01T00:00:00Z".parse().unwrap();
+        cluster.restart();
+        assert!(!served(&mut cluster).iter().any(|line| line.starts_with(&https)));
     }
 }
 
