@@ -23,7 +23,7 @@ use nodeagent_core::cri_config::{self, RunContainerOptions};
 use nodeagent_core::devices::nvidia::VisibleDevices;
 use nodeagent_core::lifecycle::{
     CreateContainerError, PodAction, PodEvent, PodEventInfo, ReleaseVolumesError, ResizeError,
-    RuntimePodStatus,
+    RunSandboxError, RuntimePodStatus,
 };
 use nodeagent_core::{dra, env, network_files, pod, pod_fields, qos, security_context};
 
@@ -107,7 +107,11 @@ impl KubeletContext {
         config.cdi_devices.add(self.dra.cdi_devices(pod, spec).await.map_err(config_error)?);
         config.cdi_devices.node_dirs = self.config.node_dirs();
         if let Some(visible_devices) = visible_devices {
-            let handler = runtime_handler(self, pod).await.map_err(config_error)?;
+            let handler = match runtime_handler(self, pod).await {
+                // The containers of a running pod also restart after its class was deleted.
+                Err(RunSandboxError::RuntimeClassNotFound(_)) => String::new(),
+                result => result.map_err(config_error)?,
+            };
             if let Some(warning) = visible_devices.apply(pod, &handler, &mut config) {
                 let message = format!("Container {container}: {warning}");
                 self.recorder.event(pod.as_ref(), EventType::Warning, "VisibleDevicesIgnored", message);
