@@ -2,6 +2,7 @@
 
 use client_core::clock::{ClockReading, MonotonicTime};
 use http::StatusCode;
+use k8s_openapi::api::core::v1::Pod;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
@@ -154,7 +155,9 @@ fn budgets_have_no_cooldown_and_quotas_a_longer_one() {
         let metadata = |name: &str| json!({"name": name, "namespace": "default", "labels": {"a": "b"}});
         let manager = manager(plural, &json!({"metadata": metadata("web"), "spec": spec}));
         let (resource, _) = manager.watched_kind("pods").unwrap();
+        let by_kind = [(("v1".to_owned(), "Pod".to_owned()), RestMapping::of::<Pod>())].into();
         let _ = manager.update(NOW, |cache| {
+            cache.set_api_resources(ApiResources { by_kind, ..ApiResources::default() });
             for number in 0..pods {
                 let pod = json!({"metadata": metadata(&format!("p{number}"))});
                 cache.apply_document(&resource, &pod.to_string(), false);
