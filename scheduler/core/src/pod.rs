@@ -67,9 +67,9 @@ pub struct PodInfo {
     /// Requested host ports.
     pub ports: Vec<HostPort>,
     /// Interfaces that the node must have, for those of the pod on the LAN.
-    pub lan_parents: Vec<String>,
+    pub lan_parents: Box<[String]>,
     /// MAC and IP addresses on the LAN.
-    pub lan_addresses: Vec<String>,
+    pub lan_addresses: Box<[String]>,
     /// PersistentVolumeClaims, each once.
     pub claims: Vec<ClaimUse>,
     /// ResourceClaims.
@@ -203,7 +203,7 @@ fn ports(spec: &PodSpec) -> Vec<HostPort> {
 
 /// Returns the items of an annotation that are separated by commas. It counts only for a pod with networks, which Pod
 /// Security restricts. Otherwise any pod could reserve the address of another namespace.
-fn list(pod: &Pod, annotation: &str) -> Vec<String> {
+fn list(pod: &Pod, annotation: &str) -> Box<[String]> {
     let value = pod.annotation(annotation).filter(|_| has_networks(pod));
     value.unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
 }
