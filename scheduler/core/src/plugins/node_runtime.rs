@@ -32,7 +32,9 @@ impl Plugin for NodeRuntime {
 
     fn filter(handler: &Option<&str>, pod: &PodInfo, node: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
         let node = &node.node.info;
-        if let Some(feature) = pod.equivalence_class.built_in_feature.filter(|_| node.labels.contains_key(LABEL)) {
+        if let Some(feature) =
+            pod.equivalence_class.built_in_feature.filter(|_| node.labels.contains_key(LABEL))
+        {
             reject(&MISSING_FEATURE.violated_for(feature));
         }
         if let Some(handler) = handler.filter(|handler| !may_have(node, handler)) {

@@ -36,7 +36,8 @@ static NO_CAPACITY: Rule = Rule {
     resolved_by: ClusterEvents::STORAGE.with(ClusterEvents::NODE_LABELS).with(ClusterEvents::NODE_CAPACITY),
     ..rule("node(s) did not have enough free storage")
 };
-static NO_LOCAL_VOLUMES: Rule = node_runtime::rule("node(s) had an external kubelet, which lacks local volumes");
+static NO_LOCAL_VOLUMES: Rule =
+    node_runtime::rule("node(s) had an external kubelet, which lacks local volumes");
 static PROVISIONING_FAILED: Rule = rule("node(s) could not provision a volume (see the events of its claim)");
 
 /// Maximum number of claims in [`SAME_NODE_AS`] that count.
