@@ -18,10 +18,29 @@ const ANNOTATIONS: [&str; 4] = [CONTAINER_OPTIONS, DOCKER_DNS, HOST_GATEWAY, "k8
 pub fn missing_feature(pod: &Pod) -> Option<&'static str> {
     let spec = pod.spec.as_ref()?;
     let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
-    let mut images = containers.filter_map(|container| container.image.as_deref());
+    let volumes =
+        spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
+    let mut images = containers.filter_map(|container| container.image.as_deref()).chain(volumes);
     if images.any(|image| is_in_cluster(image) || image.split(':').next() == Some(DEMO_IMAGE)) {
         return Some("the images of the cluster");
     }
 
     ANNOTATIONS.into_iter().find(|key| pod.annotation(key).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn image_volume_of_the_cluster_needs_the_built_in_kubelet() {
+        for (reference, is_missing) in [("cluster.local/default/data:1", true), ("example.org/data:1", false)]
+        {
+            let volume = json!({"name": "data", "image": {"reference": reference}});
+            let pod = json!({"spec": {"containers": [], "volumes": [volume]}});
+            assert_eq!(missing_feature(&serde_json::from_value(pod).unwrap()).is_some(), is_missing);
+        }
+    }
 }
