@@ -3,6 +3,8 @@
 
 pub use cni_core::{Attachment, NETWORKS, NetworkStatus, RESOURCE};
 use cni_core::{ConfigError, Selection, format_mac};
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use kube_derive::CustomResource;
 use serde::{Deserialize, Serialize};
@@ -123,8 +125,8 @@ fn workload(pod: &Pod) -> String {
     let Some(owner) = pod.controller() else { return pod.name().to_owned() };
     let hash = pod.label("pod-template-hash").map(|hash| format!("-{hash}")).unwrap_or_default();
     match owner.kind.as_str() {
-        "StatefulSet" => pod.name().to_owned(),
-        "DaemonSet" => format!("{}/{}", owner.name, daemon_node(pod).unwrap_or_default()),
+        StatefulSet::KIND => pod.name().to_owned(),
+        DaemonSet::KIND => format!("{}/{}", owner.name, daemon_node(pod).unwrap_or_default()),
         _ => owner.name.strip_suffix(&hash).unwrap_or(&owner.name).to_owned(),
     }
 }

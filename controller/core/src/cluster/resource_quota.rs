@@ -15,6 +15,7 @@ use api_typed::devices::extended_claim_name;
 use api_typed::object::{Object as _, TypedObject};
 use api_typed::pod::is_terminal;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements, Service};
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -189,10 +190,14 @@ impl<'a> CachedUsage<'a> {
         for &(resource, _) in resources {
             let QuotaResource { group, plural } = quota_resource(resource);
             let cached = match (group, plural) {
-                ("", "pods") => cached_objects::<Pod>(cache, namespace),
-                ("", "services") => cached_objects::<Service>(cache, namespace),
-                ("", "persistentvolumeclaims") => cached_objects::<PersistentVolumeClaim>(cache, namespace),
-                ("resource.k8s.io", "resourceclaims") => cached_objects::<ResourceClaim>(cache, namespace),
+                ("", Pod::URL_PATH_SEGMENT) => cached_objects::<Pod>(cache, namespace),
+                ("", Service::URL_PATH_SEGMENT) => cached_objects::<Service>(cache, namespace),
+                ("", PersistentVolumeClaim::URL_PATH_SEGMENT) => {
+                    cached_objects::<PersistentVolumeClaim>(cache, namespace)
+                }
+                (ResourceClaim::GROUP, ResourceClaim::URL_PATH_SEGMENT) => {
+                    cached_objects::<ResourceClaim>(cache, namespace)
+                }
                 _ => continue,
             };
             objects.insert((group, plural), cached);
