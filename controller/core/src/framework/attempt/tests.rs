@@ -151,9 +151,10 @@ fn cooldown_grows_with_the_pods_that_a_reconcile_reads() {
 
 #[test]
 fn budgets_have_no_cooldown_and_quotas_a_longer_one() {
-    let cooldown = |controller: &str, plural: &str, spec: Value, pods: usize| {
+    let cooldown = |controller: &str, plural: &str, mut object: Value, pods: usize| {
         let metadata = |name: &str| json!({"name": name, "namespace": "default", "labels": {"a": "b"}});
-        let manager = manager(plural, &json!({"metadata": metadata("web"), "spec": spec}));
+        object["metadata"] = metadata("web");
+        let manager = manager(plural, &object);
         let (resource, _) = manager.watched_kind("pods").unwrap();
         let by_kind = [(("v1".to_owned(), "Pod".to_owned()), RestMapping::of::<Pod>())].into();
         let _ = manager.update(NOW, |cache| {
@@ -169,8 +170,10 @@ fn budgets_have_no_cooldown_and_quotas_a_longer_one() {
         assert!(attempt.next_request(now, &mut StdRng::seed_from_u64(1)).is_some());
         attempt.cooldown().as_millis()
     };
-    let budget = json!({"minAvailable": 1, "selector": {"matchLabels": {"a": "b"}}});
+    let budget = json!({"spec": {"minAvailable": 1, "selector": {"matchLabels": {"a": "b"}}}});
     assert_eq!(cooldown(DisruptionController::NAME, "poddisruptionbudgets", budget, 40), 0);
-    let quota = json!({"hard": {"pods": "5000"}});
+    // A usage that grows needs no live read.
+    let hard = json!({"pods": "5000"});
+    let quota = json!({"spec": {"hard": hard}, "status": {"hard": hard, "used": {"pods": "0"}}});
     assert_eq!(cooldown(ResourceQuotaController::NAME, "resourcequotas", quota, 1100), 1000);
 }
