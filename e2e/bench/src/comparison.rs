@@ -13,6 +13,8 @@ pub enum Role {
     Earlier,
     /// Kubernetes with etcd.
     Kubernetes,
+    /// Docker with Compose.
+    Docker,
     /// Server that returns constant bytes.
     Baseline,
 }
@@ -24,6 +26,7 @@ impl Role {
             Role::Orlop => "Orlop",
             Role::Earlier => "earlier Orlop",
             Role::Kubernetes => "Kubernetes",
+            Role::Docker => "Docker",
             Role::Baseline => "baseline",
         }
     }
@@ -89,7 +92,7 @@ pub fn rows(rounds: &Rounds) -> Vec<Row> {
             rows.push(Row { rounds: values, ..row });
         }
         if let Some(orlop) = values(Role::Orlop) {
-            let others = [Role::Earlier, Role::Kubernetes, Role::Baseline].into_iter();
+            let others = [Role::Earlier, Role::Kubernetes, Role::Docker, Role::Baseline].into_iter();
             rows.extend(others.filter_map(|role| ratio_row(measurement, &orlop, role, values(role))));
         }
     }
@@ -116,7 +119,8 @@ fn ratio_row(measurement: &Measurement, orlop: &[f64], role: Role, other: Option
     Some(Row { rounds: ratios, bar, ..row })
 }
 
-fn median(values: &[f64]) -> f64 {
+/// Returns the median, which is not a number without values.
+pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
     let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);

@@ -7,8 +7,10 @@ mod churn;
 mod cluster;
 mod comparison;
 mod custom_resources;
+mod docker;
 mod idle_server;
 mod kubernetes;
+mod lab;
 mod load;
 mod network;
 mod nodes;
@@ -87,6 +89,8 @@ enum Benchmark {
         #[command(flatten)]
         size: schedule::Size,
     },
+    /// Deployments, requests and memory of a Compose project, compared with Docker. Needs root and wrk.
+    Docker(docker::Arguments),
     /// Kubernetes' largest cluster with hollow nodes: memory, CPU per pod, latency during churn, and a restart.
     Scale(scale::Arguments),
     /// Whether memory and data directory level off while objects are created and deleted for hours.
@@ -198,6 +202,7 @@ async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result
             report.rows.extend(until_signal(api::run(&peers, loads)).await?);
             until_signal(schedule::run(&peers, size)).await?
         }
+        Benchmark::Docker(arguments) => until_signal(docker::run(orlop, arguments)).await?,
         Benchmark::Scale(arguments) => return until_signal(scale::run(orlop, arguments, report)).await,
         Benchmark::Churn(arguments) => return until_signal(churn::run(orlop, arguments, report)).await,
         Benchmark::Gateway(length) => network::gateway::run(orlop, length).await?,
