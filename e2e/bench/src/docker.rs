@@ -71,11 +71,10 @@ pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
             let lab = Lab::up(&[&["host", "client"], agents].concat()).await?;
             let measured = measure(&lab, engine, agents, images.trim()).await;
             if measured.is_err() {
-                // Error ignored: the engine may not have started.
-                eprint!(
-                    "{}",
-                    output(lab.command().args(["log", "host", "engine"])).await.unwrap_or_default()
-                );
+                match output(lab.command().args(["log", "host", "engine"])).await {
+                    Ok(log) => eprint!("{log}"),
+                    Err(error) => eprintln!("cannot read the log of the engine: {error:#}"),
+                }
             }
             lab.down().await?;
             rounds.entry(*role).or_default().push(measured.context(name)?);
