@@ -9,7 +9,8 @@ import os
 import time
 import urllib.parse
 
-expected = 'each line is found once, whole and in order, before and after its pod is deleted; 1 GB takes at most 5 s'
+expected = 'each line is found once, whole and in order, before and after its pod is deleted; 1 GB on three nodes takes at most 5 s'
+own = True
 MEGABYTES = int(os.environ.get('ORLOP_TRIAL_LOG_MB', 60))
 PODS = ['a', 'b', 'c']
 MARKS = 10
@@ -47,9 +48,13 @@ def check_lines(t):
 
 
 def check(t):
-    for name in PODS:
+    t.start(nodes=len(PODS))
+    nodes = [it['metadata']['name'] for it in t.api('GET', '/api/v1/nodes')[1]['items']]
+    t.want(len(nodes) == len(PODS), nodes)
+    for name, node in zip(PODS, nodes):
         container = {'name': 'main', 'image': 'trials/base:1', 'command': ['sh', '-c', SCRIPT]}
-        pod = {'metadata': {'name': name, 'labels': {'app': 'writer'}}, 'spec': {'restartPolicy': 'Never', 'containers': [container]}}
+        spec = {'nodeName': node, 'restartPolicy': 'Never', 'containers': [container]}
+        pod = {'metadata': {'name': name, 'labels': {'app': 'writer'}}, 'spec': spec}
         status, body = t.api('POST', '/api/v1/namespaces/NS/pods', pod)
         t.want(status == 201, body)
     for name in PODS:
