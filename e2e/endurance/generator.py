@@ -125,6 +125,9 @@ class Generator:
 
     def overlapping_step(self, team, running):
         """Returns a step that can begin beside a running one, or None."""
+        # No arguments can be chosen during such a step: the cluster may have no hosts.
+        if 'everything' in catalog.STEPS[running.name].excludes:
+            return None
         return self.choose(team, running)
 
     def choose(self, team, running):
