@@ -16,7 +16,7 @@ def attempt(team, arguments):
     """Runs `orlop env`, and returns its result. It has no dry run, so the plan that it prints excuses failed requests."""
     began = now()
     result = team.attempt(f'orlop env -p {NAME} {arguments}')
-    for name, reason in re.findall(r'interruption: \w+/([^\s:]+)[^:]*: (.*)', result.output):
+    for name, reason in re.findall(r'interruption of \w+/([^\s:]+)[^:]*: (.*)', result.output):
         clients = team.clients_of({'name': name}, NEEDED_BY, [])
         team.history.allow_outage(clients, f'the plan says of {name}: {reason}').start = began
         team.history.add_problem(reason).start = began
