@@ -133,11 +133,11 @@ impl<'a> Context<'a> {
     }
 
     pub fn refuse(&mut self, key: &Key<'_>, message: impl Display) {
-        self.refusals.insert(key.diagnostic(message));
+        self.refusals.insert(key.diagnostic(message).hiding(&self.project.hidden));
     }
 
     pub fn warn(&mut self, key: &Key<'_>, message: impl Display) {
-        self.warnings.insert(key.diagnostic(message));
+        self.warnings.insert(key.diagnostic(message).hiding(&self.project.hidden));
     }
 
     /// Adds a Secret, and returns its name.

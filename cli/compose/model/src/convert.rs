@@ -114,7 +114,9 @@ pub(crate) fn mismatch(node: &Node, expected: &Type) -> Diagnostic {
         Value::Null => return Diagnostic::at(node, format!("has no value; write {wanted}, or remove it")),
         Value::List(_) => "a list".into(),
         Value::Map(_) => "a mapping".into(),
-        Value::String(text) => format!("{:?}", String::from_iter(text.chars().take(64))),
+        // A part of a password would escape `Diagnostic::hiding`.
+        Value::String(text) if text.len() > 64 => "a long string".into(),
+        Value::String(text) => format!("{text:?}"),
         _ if matches!(expected, Type::Text) => {
             return Diagnostic::at(node, "must be a string; put it in quotes");
         }

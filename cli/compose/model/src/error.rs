@@ -1,6 +1,11 @@
 //! Errors and warnings of the loader.
 
+use std::collections::BTreeMap;
+
 use crate::node::{Location, Node};
+
+/// Minimum length in bytes of a value that [`Diagnostic::hiding`] replaces.
+const MIN_SECRET_LENGTH: usize = 12;
 
 /// Reason why a project cannot be loaded, or a warning about it. Displays as `compose.yaml:12: message`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -26,6 +31,14 @@ impl Diagnostic {
     /// Puts the path of the key, such as `services.web.ports[0]`, before the message.
     pub(crate) fn below(self, path: &str) -> Self {
         if path.is_empty() { self } else { Self { message: format!("{path}: {}", self.message), ..self } }
+    }
+
+    /// Replaces the values of variables in the message by `${NAME}`. Short ones stay, because they also occur by chance.
+    pub fn hiding(mut self, variables: &BTreeMap<String, String>) -> Self {
+        for (name, value) in variables.iter().filter(|(_, value)| value.len() >= MIN_SECRET_LENGTH) {
+            self.message = self.message.replace(value, &format!("${{{name}}}"));
+        }
+        self
     }
 
     /// Returns a diagnostic that concerns no file.

@@ -1,6 +1,7 @@
 //! Variables in values: `$NAME`, `${NAME}`, and `${NAME:-default}` with the operators `-`, `+` and `?`.
 
 use crate::context::{Context, MAX_DEPTH, Variables};
+use crate::coolify::split_generated;
 use crate::error::{Diagnostic, Result};
 use crate::node::{Location, Node, Value};
 
@@ -106,10 +107,11 @@ impl Substitution<'_, '_> {
             (Some(("-" | "?", _)), true) => self.variable(name),
             (Some(("-", text)), false) | (Some(("+", text)), true) => self.text(text, depth + 1),
             (Some(("+", _)), false) => Ok(()),
+            // In Coolify, the text is a default. Only a generated variable cannot be meant as a message.
+            (Some(("?", text)), false) if is_generated(text) => self.text(text, depth + 1),
             (Some(("?", reason)), false) if !self.cx.hides_names => {
-                self.output.clear();
-                self.text(reason, depth + 1)?;
-                let reason = if reason.is_empty() { String::new() } else { format!(" ({})", self.output) };
+                // Compose replaces the variables in the reason, whose values may be passwords.
+                let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
                 let remedy = "set it in .env or in the environment";
                 Err(self.error(format!("the required variable {name} has no value{reason}; {remedy}")))
             }
@@ -139,6 +141,11 @@ impl Substitution<'_, '_> {
     fn error(&self, message: String) -> Diagnostic {
         Diagnostic::new(self.location, message)
     }
+}
+
+/// Returns whether a text begins with a generated variable.
+fn is_generated(text: &str) -> bool {
+    text.strip_prefix("${").or(text.strip_prefix('$')).and_then(split_generated).is_some()
 }
 
 /// Splits `text` after the name that it starts with, which may be empty.

@@ -53,7 +53,7 @@ pub fn generated_variables(options: &Options, files: &dyn Files) -> BTreeSet<Str
 
 /// Loads a project like `docker compose config`. Returns the first error.
 pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Diagnostic> {
-    load_with(&mut Context::new(options, files))
+    load_with(&mut Context::new(options, files)).map_err(|error| error.hiding(&options.hidden()))
 }
 
 fn load_with(cx: &mut Context<'_>) -> Result<Project> {
@@ -116,6 +116,7 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
         configs: typed(&root, "configs", |it: &mut FileObject| &mut it.source)?,
         source: root,
         warnings: cx.warnings.iter().cloned().collect(),
+        hidden: options.hidden(),
         usage,
         routes: Vec::new(),
     })

@@ -55,6 +55,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns the variables whose values no message may have: the generated ones and those of the cluster.
+    pub(crate) fn hidden(&self) -> BTreeMap<String, String> {
+        self.fallbacks.clone().into_iter().chain(self.overrides.clone()).collect()
+    }
+
     /// Returns the files of `--env-file`, or else of `COMPOSE_ENV_FILES`.
     pub fn named_env_files(&self) -> Vec<PathBuf> {
         match self.environment.get("COMPOSE_ENV_FILES").filter(|_| self.env_files.is_empty()) {

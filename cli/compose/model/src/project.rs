@@ -39,6 +39,8 @@ pub struct Project {
     pub source: Node,
     /// Warnings to show, such as about variables that are not set.
     pub warnings: Vec<Diagnostic>,
+    /// Variables whose values must not be shown: see [`Diagnostic::hiding`].
+    pub hidden: BTreeMap<String, String>,
     /// How it uses variables.
     pub usage: Usage,
     /// Routes that its variables declare. The loader adds none, because their hosts depend on the cluster.

@@ -118,3 +118,33 @@ services:
     let ingress = &spec.entry(&ObjectId::new("networking.k8s.io", "Ingress", "web")).unwrap()["spec"];
     assert_eq!(ingress["tls"], json!([{"hosts": ["shop.org"], "secretName": "tls-shop.org"}]));
 }
+
+#[test]
+fn required_variable_can_default_to_a_generated_one_and_errors_have_no_values() {
+    let password = "abcdefgh".repeat(16);
+    let mut loader = loader("TOKEN=token-of-the-cluster");
+    loader.fallbacks = [("SERVICE_PASSWORD_A".to_owned(), password.clone())].into();
+    let load = |keys: &str| {
+        compose_model::load(&loader, &files(&format!("services: {{web: {{image: web, {keys}}}}}"), None))
+    };
+
+    let project = load(r#"environment: ["KEY=${KEY:?${SERVICE_PASSWORD_A}}"]"#).unwrap();
+    assert_eq!(project.services["web"].environment["KEY"], Some(password));
+
+    for keys in [
+        r#"user: "${KEY:?not $SERVICE_PASSWORD_A}""#,
+        r#"user: "${KEY:?$TOKEN}""#,
+        r#"ports: ["$SERVICE_PASSWORD_A"]"#,
+        r#"init: "$SERVICE_PASSWORD_A""#,
+        r#"init: "$TOKEN""#,
+        r#"x-orlop: {schedule: "$TOKEN"}"#,
+    ] {
+        let message = match load(keys) {
+            Ok(project) => {
+                format!("{:?}", translate(&project, &options(&[]), &Inputs::default()).err().unwrap())
+            }
+            Err(error) => error.message,
+        };
+        assert!(!message.contains("abcdefgh") && !message.contains("token-of"), "{keys}: {message}");
+    }
+}
