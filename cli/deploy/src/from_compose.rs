@@ -101,6 +101,7 @@ pub async fn draft(
     }
 
     let stored = images.store(deployment).await?;
+    variables::store_generated(&deployment.target, &deployment.state).await?;
     for Upload { path, name, image } in uploads {
         progress(deployment.flags, &format!("Uploading {}", path.display()));
         let pushed = image.push(&deployment.target.client, &name).await;

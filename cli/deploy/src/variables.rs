@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
+use api_typed::app::APP_LABEL;
+use api_typed::object::Object as _;
 use client::core::object::RestMapping;
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
 use compose_core::{Changes, Generator, Selected, Variables, host_variable, wildcard_domain, with_changes};
 use compose_model::{Options, Project};
-use k8s_openapi::api::core::v1::{Node, Secret};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Secret};
 use kubectl::report;
 use kubectl::rollout::variables::{Stored, staging_name};
 
-use crate::cluster::{self, Target};
+use crate::cluster::{self, State, Target};
 use crate::draft::Deployment;
 use crate::project::{Disk, print_warnings};
 use crate::watch::Root;
@@ -34,16 +36,31 @@ pub async fn load(
     let running = state.running_variables.clone().unwrap_or_default();
 
     // Data may depend on a generated password, and the next deployment from another shell would change it back.
-    for name in running.generated.keys().filter(|name| host_variable(name).is_none()) {
-        if options.environment.remove(name).is_some() {
-            report!("warning: {name} of the shell is ignored, as it is generated; use `orlop env set`");
+    for (name, kept) in stored.generated.iter().filter(|(name, _)| host_variable(name).is_none()) {
+        if options.environment.get(name).is_some_and(|value| value != kept) {
+            options.environment.remove(name);
+            report!(
+                "warning: {name} of the shell is ignored, as the App keeps its value; use `orlop env set`"
+            );
         }
     }
 
     let names = compose_model::generated_variables(&options, &Disk(&|_| ()));
+    if state.app.is_none()
+        && stored.generated.is_empty()
+        && names.iter().any(|it| host_variable(it).is_none())
+    {
+        let claims = cluster::list::<PersistentVolumeClaim>(&target.client, Some(&target.namespace)).await?;
+        if claims.iter().flatten().any(|claim| claim.label(APP_LABEL) == Some(&target.name)) {
+            report!(
+                "warning: the volumes exist, but no record of their passwords; set those with `orlop env set`"
+            );
+        }
+    }
+
     let domain = domain(target, &names, &running.generated).await?;
     let generator =
-        Generator { options: &app, key: &state.hash_key, earlier: &running.generated, domain: &domain };
+        Generator { options: &app, key: &state.hash_key, earlier: &stored.generated, domain: &domain };
     options.fallbacks = generator.values(&names, &Project::default());
     let mut project = load(&options, &disk)?;
 
@@ -51,6 +68,16 @@ pub async fn load(
     if !names.is_empty() {
         project.routes = generator.routes(&project, &options.fallbacks);
         options.fallbacks = generator.values(&names, &project);
+
+        // A local password is kept like a generated one, because the next deployment may lack it.
+        let local = project.usage.values.iter().filter(|(name, _)| names.contains(*name));
+        for (name, value) in local.filter(|(name, _)| host_variable(name).is_none()) {
+            ensure!(
+                stored.generated.get(name).is_none_or(|kept| kept == value),
+                "your .env changes {name}, which a volume may depend on; remove it there, or use `orlop env set`"
+            );
+            options.fallbacks.insert(name.clone(), value.clone());
+        }
         project = Project { routes: project.routes, ..load(&options, &disk)? };
     }
 
@@ -126,6 +153,15 @@ pub async fn write(target: &Target, stored: &Stored, changes: &Changes, are_stag
         target.client.create_object(&resource, namespace, &secret, &WriteParams::default()).await.map(drop)
     };
     written.with_context(|| format!("cannot write the Secret {name}, which keeps the variables; try again"))
+}
+
+/// Records the generated values of the next revision. A pod can write them into a volume also if that revision fails.
+pub async fn store_generated(target: &Target, state: &State) -> Result<()> {
+    let Some(next) = state.variables.as_ref().filter(|it| !it.generated.is_empty()) else { return Ok(()) };
+    let mut stored =
+        Stored::read(&target.client, &target.namespace, &target.name, state.app.as_ref()).await?;
+    stored.generated.extend(next.generated.clone());
+    write(target, &stored, &Changes::new(), false).await
 }
 
 /// Copies the variables that run, for the time without the App, and removes the staged changes that they have.

@@ -21,6 +21,8 @@ use crate::error::{Error, Result, message};
 pub const KEY_ENTRY: &str = "key";
 /// Key of the copy of the variables that were set when the App was last written.
 const LAST: &str = "last";
+/// Key of the copy of the generated values.
+const GENERATED: &str = "generated";
 /// Start of the key of a staged change. Each has its own, so that concurrent patches keep each other's.
 const STAGED: &str = "staged.";
 
@@ -31,6 +33,8 @@ pub struct Stored {
     pub running: Option<Variables>,
     /// Those that are set: in that revision, or without an App in the last one.
     pub set: BTreeMap<String, String>,
+    /// Last value of each variable that was ever generated. A volume may still depend on it.
+    pub generated: BTreeMap<String, String>,
     /// Changes for the next deployment.
     pub staged: Changes,
     /// Whether the Secret [`staging_name`] exists.
@@ -78,6 +82,7 @@ impl Stored {
         if let Some(secret) = client.get_opt::<Secret>(Some(namespace), &staging_name(name)).await? {
             stored.has_staging = true;
             stored.set.extend(decode::<BTreeMap<String, String>>(&secret, LAST)?.into_iter().flatten());
+            stored.generated.extend(decode::<BTreeMap<_, _>>(&secret, GENERATED)?.into_iter().flatten());
             for key in secret.data.iter().flat_map(BTreeMap::keys) {
                 let Some(variable) = key.strip_prefix(STAGED) else { continue };
                 stored.staged.insert(variable.to_owned(), decode(&secret, key)?);
@@ -97,6 +102,7 @@ impl Stored {
         }
         if let Some(running) = &stored.running {
             stored.set.clone_from(&running.set);
+            stored.generated.extend(running.generated.clone());
         }
         Ok(stored)
     }
@@ -126,6 +132,7 @@ impl Stored {
         let encoded = |value: Value| json!(STANDARD.encode(value.to_string()));
         let set = if are_staged { self.set.clone() } else { with_changes(&self.set, changes) };
         let mut data = Map::from_iter([(LAST.to_owned(), encoded(json!(set)))]);
+        data.insert(GENERATED.to_owned(), encoded(json!(self.generated)));
         for (name, value) in &self.staged {
             if changes.contains_key(name) || (changes.is_empty() && set.get(name) == value.as_ref()) {
                 data.insert(format!("{STAGED}{name}"), Value::Null);
@@ -137,7 +144,7 @@ impl Stored {
 
         let metadata = json!({"name": staging_name(app)});
         let secret = json!({"apiVersion": "v1", "kind": Secret::KIND, "metadata": metadata, "data": data});
-        (self.has_staging || are_staged || !set.is_empty()).then_some(secret)
+        (self.has_staging || are_staged || !set.is_empty() || !self.generated.is_empty()).then_some(secret)
     }
 
     /// Returns the revision that runs with these changes, and the Secrets that it adds.
@@ -172,6 +179,7 @@ fn staged_change_stays_until_it_has_taken_effect() {
     assert_eq!(states, ["staged", "staged"]);
 
     let secret = stored.staging("shop", &Changes::new(), false).unwrap();
-    assert_eq!(secret["data"], json!({"last": STANDARD.encode(r#"{"A":"1"}"#), "staged.A": null}));
+    let last = STANDARD.encode(r#"{"A":"1"}"#);
+    assert_eq!(secret["data"], json!({"generated": STANDARD.encode("{}"), "last": last, "staged.A": null}));
     assert!(Stored::default().staging("shop", &Changes::new(), false).is_none());
 }
