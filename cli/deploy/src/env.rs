@@ -10,6 +10,7 @@ use compose_core::{Changes, check_changes};
 use compose_model::MAX_FILE_SIZE;
 use images::command_error;
 use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::confirmation::confirm;
 use kubectl::help::examples;
 use kubectl::rollout::variables::Stored;
 use kubectl::{RunningCommand, report};
@@ -160,7 +161,7 @@ async fn list(session: &CliSession, name: &str, show_values: bool) -> Result<()>
 }
 
 async fn change(mut deployment: Deployment<'_>, changes: &Changes, stage: bool) -> Result<()> {
-    let Deployment { target, state, record, .. } = &mut deployment;
+    let Deployment { target, state, record, flags, .. } = &mut deployment;
     let has_manifests = record.origin.as_ref().is_some_and(|origin| origin.kind == Kind::Manifests);
     ensure!(
         !has_manifests,
@@ -178,6 +179,10 @@ async fn change(mut deployment: Deployment<'_>, changes: &Changes, stage: bool) 
 
     if state.app.is_none() {
         report!("warning: {} does not exist; unless it is new, correct -p or -n", target.argument());
+        // A name that has variables already is no typing error.
+        if !stored.has_staging && !flags.consent.yes {
+            confirm("Store the variables for its first deployment?", "nothing was changed").await?;
+        }
     }
     let Some(app) = state.app.as_ref().filter(|_| !stage) else {
         target.prepare(state, None).await?;
