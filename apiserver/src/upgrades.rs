@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::status::Status;
+use api_typed::reboot::{self, REBOOT, Reboot};
 use apiserver_core::errors::{self, ApiError};
-use apiserver_core::{ParsedRequest, Response, node_names, storage_keys, user};
+use apiserver_core::{ParsedRequest, Response, json_scan, node_names, storage_keys, user};
 use bytes::Bytes;
 use http::Method;
 use serde::Serialize;
@@ -93,7 +94,20 @@ pub(crate) fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster 
             hosts.insert(name, Host { id: uid, member: None, report });
         }
     }
-    Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts }
+
+    let mut nodes = snapshot.prefix(storage_keys::prefix("", "nodes").as_bytes());
+    let rebooting = nodes.find_map(|(_, node)| name_if_rebooting(&node.value()));
+    Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts, rebooting }
+}
+
+/// Returns the name of a Node whose host is being rebooted. A drain does not count, because its reboot waits for an
+/// upgrade. A host that is late counts as one that is off.
+fn name_if_rebooting(node: &[u8]) -> Option<String> {
+    let annotation = json_scan::text(node, &["metadata", "annotations", REBOOT])?;
+    // Error ignored: what cannot be read reboots nothing.
+    let state: Reboot = serde_json::from_str(&annotation).ok()?;
+    let is_down = state.phase == reboot::Phase::Rebooting && !state.is_late(jiff::Timestamp::now());
+    json_scan::text(node, &["metadata", "name"]).filter(|_| is_down).map(String::from)
 }
 
 // === impl ServerState ===
@@ -268,6 +282,8 @@ fn reports_of_removed_hosts(snapshot: &Snapshot, cluster: &Cluster) -> impl Iter
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     /// A server of the previous version must be able to read what is written before the cluster version is raised. To
@@ -293,6 +309,19 @@ mod tests {
             ("/core/nodes/b", "{}"),
         ]);
         assert_eq!(Vec::from_iter(cluster(&snapshot, &[]).hosts.into_keys()), ["node/b"]);
+    }
+
+    #[test]
+    fn only_a_reboot_that_is_on_time_holds_up_an_upgrade() {
+        for (phase, minutes, expected) in
+            [("Rebooting", 1, Some("a")), ("Rebooting", 20, None), ("Draining", 1, None), ("Ended", 1, None)]
+        {
+            let since = jiff::Timestamp::now() - jiff::SignedDuration::from_mins(minutes);
+            let state = json!({"phase": phase, "since": since, "bootId": "1", "wasCordoned": false});
+            let node = json!({"metadata": {"name": "a", "annotations": {REBOOT: state.to_string()}}});
+            let snapshot = Snapshot::for_tests([("/core/nodes/a", node.to_string())]);
+            assert_eq!(cluster(&snapshot, &[]).rebooting.as_deref(), expected, "{phase}");
+        }
     }
 
     #[test]

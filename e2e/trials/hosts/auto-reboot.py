@@ -45,6 +45,8 @@ def check(t):
         t.want(not is_cordoned(lab, 'a'), 'a stays cordoned')
 
         t.want(t.until(lambda: requests(lab, 'b'), 90), 'b is not rebooted: ' + lab.orlop('why')[1])
+        code, output = lab.orlop('upgrade')
+        t.want(code != 0 and 'node b is being rebooted' in output, output)
         t.want(not lab.get('pods --field-selector spec.nodeName=b')['items'], 'b is not drained')
         reboot(t, lab, 'b')
         t.want(is_cordoned(lab, 'b'), 'b is uncordoned')

@@ -187,6 +187,8 @@ pub struct Cluster {
     pub rollout: Option<Rollout>,
     /// Hosts by their names: `server/NAME` or `node/NAME`.
     pub hosts: BTreeMap<String, Host>,
+    /// Node whose host is down for an automatic reboot.
+    pub rebooting: Option<String>,
 }
 
 /// Whether a text is a SHA-256 digest, and so is safe as a file name.

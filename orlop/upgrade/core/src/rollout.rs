@@ -19,6 +19,9 @@ pub enum Obstacle {
     /// A server does not answer.
     #[error("{0} is unreachable, so restarting another server could lose the quorum; start or remove it")]
     Unreachable(String),
+    /// An automatic reboot has begun.
+    #[error("the host of node {0} is being rebooted; try again when it has returned")]
+    Rebooting(String),
     /// A host has never sent a report.
     #[error(
         "{0} has not reported its version. Wait until it has started, or upgrade by hand if it belongs to `orlop up`"
@@ -145,6 +148,7 @@ impl Cluster {
         if !self.hosts.values().any(|host| host.member.is_some_and(|member| member.is_leader)) {
             found.push(Obstacle::NoLeader);
         }
+        found.extend(self.rebooting.clone().map(Obstacle::Rebooting));
         if binary.build.protocol < self.version {
             found.push(Obstacle::Downgrade(self.version, binary.build.protocol));
         }
@@ -218,6 +222,7 @@ impl Cluster {
         let pending = self.pending();
         let is_prepared = |phase: &Option<&Phase>| *phase == Some(&Phase::Prepared);
         if self.has_failed()
+            || self.rebooting.is_some()
             || self.turn().is_some_and(|turn| turn != name)
             || !pending.iter().any(|(host, phase)| *host == name && is_prepared(phase))
         {
@@ -312,7 +317,8 @@ mod tests {
 
     #[test]
     fn failure_or_missing_server_stops_the_rollout() {
-        let changes: [fn(&mut Cluster); 3] = [
+        let changes: [fn(&mut Cluster); 4] = [
+            |cluster| cluster.rebooting = Some("n".to_owned()),
             |cluster| report(cluster, "c", 1, Phase::Failed(String::new())),
             |cluster| report(cluster, "a", 1, Phase::Downloading(None)),
             |cluster| member(cluster, "a").is_reachable = false,
@@ -412,12 +418,14 @@ mod tests {
         member(&mut cluster, "b").available_bytes = Some(1 << 20);
         cluster.hosts.get_mut("m").unwrap().report = None;
         build(&mut cluster, "c").architecture = "arm".to_owned();
+        cluster.rebooting = Some("n".to_owned());
         let expected = [
             Obstacle::Unreachable("a".to_owned()),
             Obstacle::Disk("b".to_owned(), 3),
             Obstacle::Architecture("c".to_owned(), "arm".to_owned()),
             Obstacle::Unknown("m".to_owned()),
             Obstacle::NoLeader,
+            Obstacle::Rebooting("n".to_owned()),
         ];
         assert_eq!(cluster.obstacles(&request(2)), expected);
     }
