@@ -33,6 +33,7 @@ use store_core::StoredValue;
 pub use self::cache::ObjectCache;
 pub(crate) use self::changes::{Change, Listed};
 pub use self::related::PodTemplate;
+pub(crate) use self::related::last_seen;
 pub use self::unreadable::Unreadable;
 
 /// Keys of a Secret whose values are public.

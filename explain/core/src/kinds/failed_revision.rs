@@ -19,11 +19,10 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use super::volumes::last_seen;
 use super::workload::revisions::normalized;
 use crate::context::Context;
 use crate::observation::Unavailable;
-use crate::view::Unreadable;
+use crate::view::{Unreadable, last_seen};
 
 /// Reason of the finding about a Deployment whose rollout has failed its observation.
 pub const ROLLOUT_FAILED: &str = "RolloutFailed";

@@ -6,8 +6,9 @@ use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
-use super::volumes::{RECENT, last_seen};
+use super::volumes::RECENT;
 use crate::context::{Context, ExplainResult};
+use crate::view::last_seen;
 
 pub fn explain(cx: &Context<'_>, volume: &PersistentVolume) -> ExplainResult {
     let id = ObjectId::of(volume);

@@ -25,7 +25,7 @@ pub(super) use self::unbound::class_problem;
 use super::alternatives;
 use super::scheduling::change;
 use crate::context::{Context, ExplainResult};
-use crate::view::Unreadable;
+use crate::view::{Unreadable, last_seen};
 
 /// Age up to which a warning can describe the present. Controllers repeat theirs every 10 minutes.
 pub(super) const RECENT: SignedDuration = SignedDuration::from_secs(660);
@@ -174,13 +174,6 @@ pub(super) fn last_warning(cx: &Context<'_>, claim: &PersistentVolumeClaim, reas
 /// Returns a number of bytes for a message.
 pub(super) fn size(bytes: i64) -> String {
     human_size(bytes.unsigned_abs())
-}
-
-/// Returns the time of the last occurrence of an event.
-pub(super) fn last_seen(event: &Event) -> Timestamp {
-    let series = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
-    let last = series.map(|time| time.0).or(event.last_timestamp.as_ref().map(|time| time.0));
-    last.unwrap_or_else(|| event.creation_timestamp())
 }
 
 fn volume_path(pod: &Pod, volume: &Volume) -> String {

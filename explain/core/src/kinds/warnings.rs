@@ -6,8 +6,9 @@ use api_typed::object::Object;
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::SignedDuration;
 
-use super::volumes::{RECENT, last_seen};
+use super::volumes::RECENT;
 use crate::Context;
+use crate::view::last_seen;
 
 /// Reasons of the events that are not repeated while their cause lasts. They count until they expire.
 const NOT_REPEATED: [&str; 4] = ["AddressInUse", "GatewayBlocked", "InvalidConfiguration", "PolicyTooLarge"];

@@ -47,6 +47,13 @@ impl PodTemplate {
     }
 }
 
+/// Returns the time of the last occurrence of an event.
+pub(crate) fn last_seen(event: &Event) -> jiff::Timestamp {
+    let series = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
+    let last = series.map(|time| time.0).or(event.last_timestamp.as_ref().map(|time| time.0));
+    last.or(event.event_time.as_ref().map(|time| time.0)).unwrap_or_else(|| event.creation_timestamp())
+}
+
 // === impl View ===
 
 impl View<'_> {
@@ -63,11 +70,7 @@ impl View<'_> {
         let mut events = self.referring_to::<Event>(namespace, object.uid(), &|json| {
             json_scan::text(&json.bytes(), &["involvedObject", "uid"]).map(Cow::into_owned)
         })?;
-        events.sort_by_key(|event| {
-            let series = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
-            let last = event.last_timestamp.as_ref().map(|time| time.0);
-            series.map(|time| time.0).or(last).or(event.event_time.as_ref().map(|time| time.0))
-        });
+        events.sort_by_key(|event| last_seen(event));
         Ok(events)
     }
 

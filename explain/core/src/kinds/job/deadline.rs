@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::context::Context;
 use crate::kinds::pod;
-use crate::kinds::volumes::last_seen;
+use crate::view::last_seen;
 
 /// Returns the causes for which a longer deadline would not have helped.
 pub(super) fn start_failures(cx: &Context<'_>, job: &Job, spec: &JobSpec) -> Vec<Finding> {

@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::view::PodTemplate;
+use crate::view::{PodTemplate, last_seen};
 use crate::write_request::value_at;
 
 /// Maximum number of names in an enumeration.
@@ -91,7 +91,7 @@ impl<'a> Subject<'a> {
         self.events.get_or_init(|| {
             // The answer names a permission that is missing.
             let events = self.cx.events_named_after(self.pod).unwrap_or_default();
-            let mut events: Vec<PodEvent> = events.iter().filter_map(|event| self.pod_event(event)).collect();
+            let mut events: Vec<PodEvent> = events.iter().map(|event| self.pod_event(event)).collect();
             events.sort_by_key(|event| event.time);
             events
         })
@@ -134,10 +134,8 @@ impl<'a> Subject<'a> {
         is_current.then_some(field)
     }
 
-    fn pod_event(&self, event: &Event) -> Option<PodEvent> {
-        let series = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
-        let last = event.last_timestamp.as_ref().map(|time| time.0);
-        let time = series.map(|time| time.0).or(last).or(event.event_time.as_ref().map(|time| time.0))?;
+    fn pod_event(&self, event: &Event) -> PodEvent {
+        let time = last_seen(event);
         let mut message = event.message.clone().unwrap_or_default();
         // Probes and hooks quote the output of the pod's programs.
         if message.contains(" probe ") || message.contains("Hook") {
@@ -145,7 +143,7 @@ impl<'a> Subject<'a> {
         }
         let field_path = event.involved_object.field_path.clone().unwrap_or_default();
         let count = event.series.as_ref().and_then(|series| series.count).or(event.count).unwrap_or(1);
-        Some(PodEvent { reason: event.reason.clone().unwrap_or_default(), message, time, count, field_path })
+        PodEvent { reason: event.reason.clone().unwrap_or_default(), message, time, count, field_path }
     }
 }
 

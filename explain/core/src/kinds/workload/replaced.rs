@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Event;
 
 use super::{RECENT_FAILURE, Replicas};
 use crate::context::Context;
-use crate::kinds::volumes::last_seen;
+use crate::view::last_seen;
 
 /// Time in which the replacement is created. A later pod has another cause, such as a corrected template.
 const REPLACEMENT: SignedDuration = SignedDuration::from_secs(10);
