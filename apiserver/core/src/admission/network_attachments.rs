@@ -1,10 +1,11 @@
 //! NetworkAttachments: annotates a pod with what its interfaces on the LAN need, for the scheduler, and keeps its networks
-//! from changing (ADR 083). Kubernetes has no such plugin.
+//! and the annotations for the scheduler from changing (ADR 083). Kubernetes has no such plugin.
 
 use api::json::fields::text;
+use api_typed::annotations::RUNTIME_HANDLER;
 use api_typed::json::FromJson as _;
 use api_typed::network_attachment::{
-    CLUSTER_NAMESPACE, GROUP, NETWORKS, RESOURCE, attachments, scheduling_annotations,
+    ADDRESSES, CLUSTER_NAMESPACE, GROUP, NETWORKS, PARENTS, RESOURCE, attachments, scheduling_annotations,
 };
 use k8s_openapi::api::core::v1::Pod;
 
@@ -22,9 +23,22 @@ fn networks(pod: &Value) -> &str {
 }
 
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
-    if !admission.creates(kinds::POD) || networks(new).is_empty() {
+    // Only admission writes these. Otherwise a pod could reserve the addresses of any other one.
+    let old = admission.attributes.old;
+    let mut must_compute = old.is_null();
+    for key in [PARENTS, ADDRESSES, RUNTIME_HANDLER] {
+        let kept = &old["metadata"]["annotations"][key];
+        if !old.is_null() && new["metadata"]["annotations"][key] != *kept {
+            let annotations = object::map_field_mut(object::meta_mut(new), "annotations");
+            object::set_or_remove(annotations, key, kept.clone());
+            // So the controller can update a pod whose definition has changed.
+            must_compute = admission.updates(kinds::POD) && old["status"]["phase"] == "Pending";
+        }
+    }
+    if !must_compute || networks(new).is_empty() {
         return Ok(());
     }
+
     let call = admission.call;
     let mut pod =
         Pod::from_json(&new.to_string()).map_err(|error| errors::bad_request(&error.to_string()))?;
