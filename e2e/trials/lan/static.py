@@ -72,7 +72,23 @@ def announced(t):
         t.want(t.until(lambda: mac in entry(), 10), f'the router still has {entry()}')
 
 
+def duplicate_ipv6(t):
+    with cluster.shared(t) as c:
+        hosts.sh(f'ip addr add fd00:1a::5/64 dev {c.lan.bridge} nodad')
+        c.first.run('ip addr add fd00:1a::1/64 dev eth0 nodad')
+        s.define(t, s.macvlan(c.lan, s.STATIC))
+        s.create(t, s.PODS, s.pod('web', s.on(c.first), {'name': 'home', 'ips': ['fd00:1a::5/64']}))
+        s.want_waiting(t, 'web', 'fd00:1a::5.* is in use by another host')
+        t.want('fd00:1a::5' not in c.first.run('ip -6 route'), 'the node routes the address to the pod')
+
+        hosts.sh(f'ip addr del fd00:1a::5/64 dev {c.lan.bridge}')
+        seen = s.shell(t, s.started(t, 'web'), 'grep fd00:1a::5 /tmp/start')
+        t.want('tentative' not in seen, seen)
+        c.first.run('ip addr del fd00:1a::1/64 dev eth0')
+
+
 def trials():
+    yield 'duplicate-ipv6', 'a pod waits, with an event, until no other host has its IPv6 address', duplicate_ipv6
     yield 'in-definition', 'a pod gets the address of its definition, on the interface that NAMESPACE/NAME@INTERFACE names', in_definition
     yield 'in-annotation', 'a pod gets the `ips`, `mac` and `interface` of its annotation', in_annotation
     yield 'plugin-list', 'a list of `macvlan` and `tuning` works, which older plugins need for `mac`; the default route stays', plugin_list

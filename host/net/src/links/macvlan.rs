@@ -1,8 +1,9 @@
 //! Macvlan interfaces, with addresses that expire and routes that depend on the source address.
 
 use std::os::fd::RawFd;
+use std::time::Duration;
 
-use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, CacheInfo};
 pub use rtnetlink::packet_route::link::MacVlanMode;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric};
 use rtnetlink::{LinkMacVlan, LinkUnspec};
@@ -53,6 +54,21 @@ impl Netlink {
         let mut request = self.handle.address().add(index, address.addr(), address.prefix_len()).replace();
         request.message_mut().attributes.push(AddressAttribute::CacheInfo(lifetime));
         request.execute().await.map_err(NetError::of(format!("set address {address}")))
+    }
+
+    /// Waits for the duplicate address detection of an IPv6 address, for at most 5 seconds. Returns whether another
+    /// host has the address.
+    pub async fn is_duplicate(&self, address: IpNet) -> Result<bool, NetError> {
+        for _ in 0..50 {
+            let request = self.handle.address().get().set_address_filter(address.addr());
+            let found = self.dump(|| request.execute()).await.map_err(NetError::of("list addresses"))?;
+            let has = |flag| found.iter().any(|message| message.header.flags.contains(flag));
+            if has(AddressHeaderFlags::Dadfailed) || !has(AddressHeaderFlags::Tentative) {
+                return Ok(has(AddressHeaderFlags::Dadfailed));
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        Ok(false)
     }
 
     /// Adds or replaces a route in a table. Its gateway needs no route of its own. Of two links, the older one is preferred.

@@ -80,6 +80,12 @@ impl Interface {
                 self.claim(link, address.addr()).await?;
             }
             self.inside.lease_address(link, address, seconds).await?;
+            if address.addr().is_ipv6() && self.inside.is_duplicate(address).await? {
+                // The kernel checks an address again only if it is added again.
+                self.keep_only(link, self.addresses.iter().copied().filter(|it| *it != address).collect())
+                    .await?;
+                return Err(conflict(address.addr(), "another host; change the address of one of them"));
+            }
             self.set_routes(link, address, IpFamily::of(address).first(&gateways)).await?;
         }
         Ok(())
@@ -132,17 +138,15 @@ impl Interface {
 
     /// Checks that no other host has an IPv4 address, and announces it (RFC 5227). For IPv6, the kernel does the check.
     async fn claim(&mut self, link: u32, ip: IpAddr) -> Result<(), NetError> {
-        let conflict = |holder: &str| {
-            NetError::new(format!("use the address {ip}"), format!("it is in use by {holder}"))
-        };
+        let conflict = |holder: &str| conflict(ip, holder);
         // The node does not hear its own macvlan interfaces.
         if self.node.link_with_address(ip).await?.is_some() {
             return Err(conflict("the node; choose another one"));
         }
-        let IpAddr::V4(ip) = ip else { return Ok(()) };
         if !self.inside.ethernet_link(link).await?.is_some_and(|it| it.has_carrier) {
             return Err(NetError::new("reach the LAN", "the parent interface is down, or has no carrier"));
         }
+        let IpAddr::V4(ip) = ip else { return Ok(()) };
 
         // A macvlan interface drops broadcasts from its own MAC address, so a copy of this pod would not answer those.
         let mut sender_mac: Mac = rand::random();
@@ -224,6 +228,10 @@ impl Interface {
 
 async fn index_of(netlink: &Netlink, name: &str) -> Result<u32, NetError> {
     netlink.index_of(name).await?.ok_or_else(|| NetError::new(format!("find {name}"), "it was removed"))
+}
+
+fn conflict(ip: IpAddr, holder: &str) -> NetError {
+    NetError::new(format!("use the address {ip}"), format!("it is in use by {holder}"))
 }
 
 fn no_lease(had_lease: bool, parent: &str) -> NetError {
