@@ -188,6 +188,11 @@ def placement(t, c):
         t.want(c.get('pod/' + name)['status']['phase'] == 'Pending', name + ' runs')
     t.want('external kubelet' in c.orlop('why pod/options')[1], c.orlop('why pod/options')[1])
 
+    # A late call for a deleted pod must not connect its sandbox as the next pod with that name.
+    arguments = f'K8S_POD_NAMESPACE={t.ns};K8S_POD_NAME=pinned;K8S_POD_UID=earlier'
+    output = c.lab.run('box', f"CNI_COMMAND=ADD CNI_ARGS='{arguments}' orlop")[1]
+    t.want('was replaced' in output, output)
+
     code, output = c.lab.run('server', 'mkdir -p /run/build; cd /run/build; printf "FROM scratch\\nCOPY . /\\n" >Dockerfile; '
                                        f'orlop -n {t.ns} build -t web --node box .')
     t.want(code and 'runs no builds' in output, output)

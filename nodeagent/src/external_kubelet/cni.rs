@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use api_typed::external_kubelet::missing_feature;
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::cri_config::sandbox_config;
 use serde_json::{Value, json};
@@ -84,10 +85,17 @@ async fn execute(node: &KubeletContext, call: &Call) -> Result<Value, RequestErr
         return Ok(json!({"cniVersion": "1.0.0", "supportedVersions": ["1.0.0"]}));
     }
 
-    // The scheduler sends no such pod here, but a pod can also name its node.
     let argument = |key: &str| variable("CNI_ARGS").split(';').find_map(|pair| pair.strip_prefix(key));
     let name = argument("K8S_POD_NAME=").ok_or("the container belongs to no pod")?;
     let pod: Pod = node.client.get(argument("K8S_POD_NAMESPACE="), name).await?;
+
+    // The kubelet knows a static pod by the hash that its mirror pod has.
+    let own = pod.annotation("kubernetes.io/config.mirror").unwrap_or(pod.uid());
+    if argument("K8S_POD_UID=").is_some_and(|uid| uid != own) {
+        return Err("the pod was replaced by another one with its name".into());
+    }
+
+    // The scheduler sends no such pod here, but a pod can also name its node.
     if let Some(feature) = missing_feature(&pod) {
         return Err(
             format!("this node has an external kubelet, which lacks {feature}; choose another node").into()
