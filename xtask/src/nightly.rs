@@ -347,10 +347,13 @@ fn trials() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let kubectl = programs::kubectl().context("kubectl is not installed")?;
 
+    execute(&mut script("e2e/clients/prepare-kubelet"))?;
+    let kubelet = programs::clients_dir().join("kubelet/bin");
+    let path = std::env::join_paths(programs::search_path().into_iter().chain([kubelet]))?;
+
     let run = |flags: &[&str]| {
-        execute(
-            script("e2e/trials/run").arg("--orlop").arg(&orlop).arg("--kubectl").arg(&kubectl).args(flags),
-        )
+        let mut run = script("e2e/trials/run");
+        execute(run.arg("--orlop").arg(&orlop).arg("--kubectl").arg(&kubectl).args(flags).env("PATH", &path))
     };
     all([run(&["--skip", TIMED_TRIALS]), run(&["--only", TIMED_TRIALS, "--jobs", "1"])])
 }
