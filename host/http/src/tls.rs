@@ -1,10 +1,35 @@
-//! TLS for connections that need not authenticate the server, such as those of probes.
+//! Parts of custom certificate verifiers, and TLS for connections that need not authenticate the server, such as those of probes.
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+
+/// Implements the methods of a certificate verifier that check the signature of the handshake, with the algorithms of
+/// `ring`. So the peer must have the key of its certificate.
+#[macro_export]
+macro_rules! verify_handshake_signatures {
+    () => {
+        $crate::verify_handshake_signatures!(verify_tls12_signature);
+        $crate::verify_handshake_signatures!(verify_tls13_signature);
+
+        fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+            rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        }
+    };
+    ($method:ident) => {
+        fn $method(
+            &self,
+            message: &[u8],
+            certificate: &rustls::pki_types::CertificateDer<'_>,
+            signature: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+            rustls::crypto::$method(message, certificate, signature, &algorithms)
+        }
+    };
+}
 
 #[derive(Debug)]
 struct Verifier {

@@ -6,21 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_admin::certificates::NodeCertificate;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, CommonState, DigitallySignedStruct, DistinguishedName,
-    Error, ServerConfig, ServerConnection, SignatureScheme,
+    CertificateError, ClientConfig, ClientConnection, CommonState, DistinguishedName, Error, ServerConfig,
+    ServerConnection,
 };
 
 use crate::config::KubeletConfig;
 use crate::server_connector::read_credentials;
 
 type Der<'a> = CertificateDer<'a>;
-type Verified = Result<HandshakeSignatureValid, Error>;
 
 /// Current certificate and key of this node, and the CAs that it trusts.
 pub(super) struct Credentials {
@@ -115,17 +114,7 @@ impl ClientCertVerifier for NodeVerifier {
         &[]
     }
 
-    fn verify_tls12_signature(&self, text: &[u8], leaf: &Der<'_>, by: &DigitallySignedStruct) -> Verified {
-        self.inner.verify_tls12_signature(text, leaf, by)
-    }
-
-    fn verify_tls13_signature(&self, text: &[u8], leaf: &Der<'_>, by: &DigitallySignedStruct) -> Verified {
-        self.inner.verify_tls13_signature(text, leaf, by)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
+    hosthttp::verify_handshake_signatures!();
 }
 
 impl ServerCertVerifier for NodeVerifier {
@@ -140,15 +129,5 @@ impl ServerCertVerifier for NodeVerifier {
         self.verify_client_cert(leaf, chain, now).map(|_| ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(&self, text: &[u8], leaf: &Der<'_>, by: &DigitallySignedStruct) -> Verified {
-        self.inner.verify_tls12_signature(text, leaf, by)
-    }
-
-    fn verify_tls13_signature(&self, text: &[u8], leaf: &Der<'_>, by: &DigitallySignedStruct) -> Verified {
-        self.inner.verify_tls13_signature(text, leaf, by)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
+    hosthttp::verify_handshake_signatures!();
 }
