@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use api::json::fields::{items, text};
 use api_typed::app::{
     App, AppStatus, KeptService, Location, NETWORK_LABEL_PREFIX, ObjectId, Phase, Workload, WorkloadKind,
     WorkloadState, entry_digest, overlap, written_locations,
@@ -74,14 +75,31 @@ fn record_superseded(view: &View, status: &mut AppStatus, plan: &mut Plan) {
 }
 
 /// Returns whether a workload is built in the cluster and depends on a database, perhaps through its migration. That is
-/// the application, also if a proxy has the route.
+/// the application, also if a proxy has the route. Manifests rarely declare dependencies, so variables count too.
 fn is_own_client(workload: &Workload, all: &[Workload]) -> bool {
     let is_own = |image: &&str| image.split('/').next() == Some(oci::name::HOST);
     let dependencies =
         |it: &Workload| Vec::from_iter(it.dependencies.iter().filter_map(|it| all.get(it.position)));
     let leads_to_database =
         |it: &Workload| it.is_database() || dependencies(it).into_iter().any(Workload::is_database);
-    workload.images().iter().any(is_own) && dependencies(workload).into_iter().any(leads_to_database)
+
+    // A StatefulSet that names a peer or the store of its backups is a database itself.
+    let mut databases = all.iter().filter(|it| it.is_database() && it.service != workload.service);
+    let names_database =
+        workload.kind != WorkloadKind::StatefulSet && databases.any(|it| names_host(workload, it.service));
+    workload.images().iter().any(is_own)
+        && (names_database || dependencies(workload).into_iter().any(leads_to_database))
+}
+
+/// Returns whether a variable has this host, as in `DB_HOST=db` or `postgres://app@db/app`. `POSTGRES_USER=db` has none.
+fn names_host(workload: &Workload, host: &str) -> bool {
+    workload.containers().iter().flat_map(|it| items(&it["env"])).any(|variable| {
+        let value = text(&variable["value"]);
+        let is_address = value.contains(':') || text(&variable["name"]).contains("HOST");
+
+        let without_scheme_and_user = value.rsplit("//").next().and_then(|it| it.rsplit('@').next());
+        is_address && without_scheme_and_user.and_then(|it| it.split([':', '/', '.']).next()) == Some(host)
+    })
 }
 
 /// Lets the services return that have failed the last revision, for this reason.

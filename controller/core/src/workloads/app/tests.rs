@@ -76,6 +76,14 @@ impl Shop {
         self.0.settle();
     }
 
+    /// Lets the gateways report errors of the Ingress `web`, when the release is 10 seconds old.
+    fn fail_requests(&mut self) {
+        let counts = json!({"during": {"errors": {"total": 60, "clients": [[0, 30], [1, 30]]}}});
+        let summary = json!({"incomplete": false, "silentNodes": [], "routes": {"Ingress/web": counts}});
+        let path = "/apis/history.orlop.dev/v1alpha1/namespaces/default/routeerrors?routes=Ingress%2Fweb";
+        self.0.documents.insert(format!("{path}&releaseSeconds=10&sinceSeconds=8"), summary);
+    }
+
     fn status(&self) -> AppStatus {
         serde_json::from_value(self.0.get("apps", "shop")["status"].clone()).unwrap()
     }
@@ -257,10 +265,7 @@ fn errors_at_the_gateway_roll_back() {
     shop.wait(75);
     assert!(shop.status().revisions[0].message.as_ref().unwrap().contains("were not observed"));
     shop.deploy(&[web("v2"), ingress]);
-    let counts = json!({"during": {"errors": {"total": 60, "clients": [[0, 30], [1, 30]]}}});
-    let summary = json!({"incomplete": false, "silentNodes": [], "routes": {"Ingress/web": counts}});
-    let path = "/apis/history.orlop.dev/v1alpha1/namespaces/default/routeerrors?routes=Ingress%2Fweb";
-    shop.0.documents.insert(format!("{path}&releaseSeconds=10&sinceSeconds=8"), summary);
+    shop.fail_requests();
     shop.wait(10);
     assert_eq!(shop.status().revisions[1].reason.as_deref(), Some("GatewayErrors"));
     assert!(shop.status().revisions.remove(1).pod.unwrap().name.starts_with("web-"));

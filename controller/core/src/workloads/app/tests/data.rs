@@ -42,6 +42,33 @@ fn database_stays_at_its_last_working_revision_through_several_rollbacks() {
 }
 
 #[test]
+fn errors_at_the_gateway_roll_back_a_service_that_names_a_database() {
+    for (name, value, expected) in [
+        ("DATABASE_HOST", "db.shop.svc", "v1"),
+        ("DATABASE_URL", "postgres://app:secret@db:5432/app", "v1"),
+        ("CACHE", "db:6379", "v1"),
+        ("POSTGRES_USER", "db", "v2"),
+        ("DATABASE_URL", "postgres://db:secret@elsewhere/db", "v2"),
+        ("PGHOST", "app", "v2"),
+    ] {
+        let objects = |tag: &str| {
+            let mut app = writer("app", &format!("cluster.local/shop/app:{tag}"));
+            app["spec"]["template"]["spec"]["containers"][0]["env"] = json!([{"name": name, "value": value}]);
+            [app, writer("db", "v1"), object("networking.k8s.io/v1", "Ingress", "web", json!({}))]
+        };
+        let mut shop = Shop::new();
+        shop.deploy(&objects("v1"));
+        shop.wait(75);
+
+        shop.deploy(&objects("v2"));
+        shop.fail_requests();
+        shop.wait(10);
+        assert_eq!(shop.status().revisions[1].reason.as_deref(), Some("GatewayErrors"));
+        assert_eq!(shop.images(), format!("app:cluster.local/shop/app:{expected} db:v1"), "{name}={value}");
+    }
+}
+
+#[test]
 fn workload_with_a_route_gets_a_multiple_of_its_usual_start_time_unless_it_declares_one() {
     for (start_period, expected) in [(None, Phase::RolledBack), (Some("60"), Phase::Progressing)] {
         let spec = |image| {
