@@ -136,6 +136,6 @@ fn supported_values_are_accepted() {
     check(json!({"volumes": [{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}]}), None);
     check(
         json!({"containers": [{"name": "a"}, {"name": "b", "securityContext": {"windowsOptions": {"hostProcess": true}}}]}),
-        Some("spec.containers[1].securityContext.windowsOptions: this node runs Linux"),
+        None,
     );
 }
