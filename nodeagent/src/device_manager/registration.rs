@@ -9,15 +9,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
+use futures::TryStreamExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use proto::device_plugin::{
     Empty, GET_DEVICE_PLUGIN_OPTIONS, LIST_AND_WATCH, ListAndWatchResponse, REGISTER, RegisterRequest,
 };
+use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio_util::codec::LengthDelimitedCodec;
+use tokio_util::io::StreamReader;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
@@ -31,6 +36,13 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of attempts to reach a plugin that has registered. Some register before they listen.
 const CONNECT_ATTEMPTS: u32 = 20;
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Length of the header of an HTTP/2 frame: length (3), type, flags and stream ID (4). RFC 9113, section 4.1.
+const FRAME_HEADER_BYTES: usize = 9;
+/// Type of the frame that starts a request.
+const HEADERS: u8 = 1;
+/// `:method: POST`, `:scheme: http` and the `:path` of the only method, encoded with HPACK.
+const REGISTER_HEADERS: &[u8] = b"\x83\x86\x04\x1e/v1beta1.Registration/Register";
 
 /// Field of a registration that is not valid, with its value.
 #[derive(Debug, thiserror::Error)]
@@ -89,11 +101,31 @@ async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<
         async move { Ok::<_, Infallible>(response.await) }
     });
 
-    if let Err(error) =
-        http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await
-    {
+    // Frames follow the connection preface.
+    let (mut reader, writer) = stream.into_split();
+    let mut preface = [0; 24];
+    if let Err(error) = reader.read_exact(&mut preface).await {
+        return tracing::debug!(%error, "a device plugin has sent no request");
+    }
+    let mut codec = LengthDelimitedCodec::builder();
+    codec.length_field_length(3).length_adjustment(FRAME_HEADER_BYTES as isize).num_skip(0);
+    let frames = StreamReader::new(codec.new_read(reader).map_ok(replace_headers));
+    let stream = TokioIo::new(tokio::io::join(preface.chain(frames), writer));
+
+    if let Err(error) = http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await {
         tracing::debug!(%error, "the connection of a device plugin has failed");
     }
+}
+
+/// Replaces the headers of a request. gRPC for Go sends the path of the socket as `:authority`, which hyper rejects.
+fn replace_headers(mut frame: BytesMut) -> BytesMut {
+    const END_HEADERS: u8 = 4;
+    if frame[3] == HEADERS {
+        frame[..5].copy_from_slice(&[0, 0, REGISTER_HEADERS.len() as u8, HEADERS, END_HEADERS]);
+        frame.truncate(FRAME_HEADER_BYTES);
+        frame.extend_from_slice(REGISTER_HEADERS);
+    }
+    frame
 }
 
 /// Passes a valid registration on to [`serve`].
@@ -169,7 +201,32 @@ async fn connect(socket: PathBuf) -> Result<Plugin, Status> {
 
 #[cfg(test)]
 mod tests {
+    use proto::Message as _;
+    use tokio::io::AsyncWriteExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn plugin_may_send_a_path_as_authority() {
+        let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
+            [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, stream], payload].concat()
+        };
+        let request =
+            RegisterRequest { version: VERSION.into(), endpoint: "s".into(), resource_name: "a.b/c".into() };
+        let message = request.encode_to_vec();
+        let bytes = [
+            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+            frame(4, 0, 0, &[]),
+            frame(HEADERS, 4, 1, &[b"\x01\x0f%2Fkubelet.sock", REGISTER_HEADERS].concat()),
+            frame(0, 1, 1, &[&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat()),
+        ];
+
+        let (mut plugin, agent) = UnixStream::pair().unwrap();
+        let (sender, mut registered) = mpsc::unbounded_channel();
+        tokio::spawn(serve_connection(agent, sender));
+        plugin.write_all(&bytes.concat()).await.unwrap();
+        assert_eq!(tokio::time::timeout(CALL_TIMEOUT, registered.recv()).await, Ok(Some(request)));
+    }
 
     #[test]
     fn invalid_registrations_are_rejected() {
