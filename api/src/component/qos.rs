@@ -30,12 +30,12 @@ pub type ComputeResources = [RequestAndLimit; 2];
 pub const COMPUTE: [&str; 2] = ["cpu", "memory"];
 
 /// Returns the class of a pod, given the resources of its init containers and containers. Pod-level resources
-/// (`spec.resources`) take precedence over them.
+/// (`spec.resources`) take precedence over them, unless they are empty.
 pub fn qos_class(
     pod_level: Option<ComputeResources>,
     containers: impl IntoIterator<Item = ComputeResources>,
 ) -> QosClass {
-    match pod_level {
+    match pod_level.filter(|resources| *resources != ComputeResources::default()) {
         Some(resources) => class_of(resources),
         None => common_class(containers.into_iter().map(class_of)),
     }
@@ -121,7 +121,7 @@ mod tests {
         let two = json!({"requests": {"cpu": "1"}});
         check(spec(one.clone(), two.clone()), QosClass::Guaranteed);
         check(spec(two, one.clone()), QosClass::Burstable);
-        check(spec(json!({}), one), QosClass::BestEffort);
+        check(spec(json!({}), one), QosClass::Guaranteed);
     }
 
     #[test]
