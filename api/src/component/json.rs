@@ -51,6 +51,7 @@ pub fn pod_resources(pod: &Value, kind: ResourceKind) -> PodResources<'_> {
         containers: items(&spec["containers"]).iter().map(convert).collect(),
         init_containers: items(&spec["initContainers"]).iter().map(convert).collect(),
         pod_level: amounts(&spec["resources"][kind.as_str()]),
+        actuated: amounts(&status["resources"][kind.as_str()]),
         overhead: amounts(&spec["overhead"]),
         is_resize_infeasible: pending.is_some_and(|pending| pending["reason"] == "Infeasible"),
     }

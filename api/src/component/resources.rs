@@ -43,6 +43,8 @@ pub struct PodResources<'a> {
     pub init_containers: Vec<ContainerResources<'a>>,
     /// Amounts for the whole pod (`spec.resources`). They replace the sum of the containers.
     pub pod_level: ResourceList<'a>,
+    /// Total that is in effect on the node, with the overhead (`status.resources`).
+    pub actuated: ResourceList<'a>,
     /// Resources that the pod needs in addition to its containers (`spec.overhead`).
     pub overhead: ResourceList<'a>,
     /// Whether the node can never grant the amounts in the spec (condition `PodResizePending`, reason `Infeasible`).
@@ -88,19 +90,30 @@ impl<'a> PodResources<'a> {
         self.sum(ContainerResources::desired)
     }
 
-    /// Returns the total that counts on the node and in quotas. While a container is resized, the larger amount counts:
-    /// a smaller size frees nothing before it has taken effect.
+    /// Returns the total that counts on the node and in quotas. During a resize, the larger amount counts: a smaller
+    /// size frees nothing before it has taken effect.
     pub fn effective(&self) -> ResourceList<'a> {
+        let mut total = self.total(self.effective_by_containers());
+        for (name, actuated) in self.actuated.iter().filter(|(name, _)| self.pod_level.contains_key(*name)) {
+            let amount = total.entry(name).or_default();
+            if self.is_resize_infeasible || *amount < *actuated {
+                *amount = *actuated;
+            }
+        }
+        total
+    }
+
+    fn effective_by_containers(&self) -> ResourceList<'a> {
         let mut all = self.containers.iter().chain(&self.init_containers);
         if all.all(|container| container.allocated.is_none() && container.actuated.is_none()) {
-            return self.desired();
+            return self.desired_by_containers();
         }
         let mut sum = self.sum(ContainerResources::actuated);
         raise_to_max(&mut sum, &self.sum(ContainerResources::allocated));
         if !self.is_resize_infeasible {
             raise_to_max(&mut sum, &self.sum(ContainerResources::desired));
         }
-        self.total(sum)
+        sum
     }
 
     /// Sets the amounts of containers that do not specify these resources.
@@ -282,5 +295,21 @@ mod tests {
         check("1", status("1", "2"), "", "2");
         check("3", status("2", "2"), "Deferred", "3");
         check("3", status("2", "2"), "Infeasible", "2");
+    }
+
+    #[test]
+    fn larger_pod_level_amount_counts_during_resize() {
+        let check = |desired: &str, reason: &str, expected: &str| {
+            let pod = json!({
+                "spec": {"resources": {"requests": {"cpu": desired}}, "overhead": {"cpu": "100m"}},
+                "status": {"resources": {"requests": {"cpu": "2100m"}},
+                    "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}]}});
+            let requests = json::pod_resources(&pod, ResourceKind::Requests);
+            assert_eq!(text(&requests.effective()), format!("cpu={expected}"), "{pod}");
+        };
+        check("2", "", "2100m");
+        check("1", "", "2100m");
+        check("3", "Deferred", "3100m");
+        check("3", "Infeasible", "2100m");
     }
 }

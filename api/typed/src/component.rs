@@ -119,6 +119,7 @@ pub fn pod_resources(pod: &core::Pod, kind: ResourceKind) -> PodResources<'_> {
         containers: Vec::new(),
         init_containers: Vec::new(),
         pod_level: ResourceList::new(),
+        actuated: amounts(status.and_then(|status| resource_list(status.resources.as_ref(), kind))),
         overhead: ResourceList::new(),
         is_resize_infeasible: resize.is_some_and(|it| it.reason.as_deref() == Some("Infeasible")),
     };
@@ -191,6 +192,7 @@ mod tests {
                 "overhead": {"cpu": "10m"}},
             "status": {
                 "phase": "Failed",
+                "resources": resources("4"),
                 "conditions": [
                     {"type": "Ready", "status": "True"},
                     {"type": "PodResizePending", "status": "True", "reason": "Infeasible"}],
