@@ -72,7 +72,7 @@ fn copy_app_armor_annotations(spec: &mut JsonObject, annotations: &Value) {
 }
 
 /// Completes `spec.resources`, if it has any amount (KEP-2837).
-fn default_pod_level_resources(spec: &mut JsonObject) {
+pub fn default_pod_level_resources(spec: &mut JsonObject) {
     if !spec
         .get("resources")
         .is_some_and(|resources| is_set(&resources["requests"]) || is_set(&resources["limits"]))

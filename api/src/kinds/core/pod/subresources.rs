@@ -1,5 +1,6 @@
 //! Subresources of pods.
 
+use super::creation::default_pod_level_resources;
 use crate::checks::pod_annotations::{self, MIRROR};
 use crate::component::json;
 use crate::disabled_fields;
@@ -94,7 +95,7 @@ fn check_ephemeral_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
 }
 
-/// Checks a resize: only CPU and memory of containers can change, and the pod must keep its QoS class.
+/// Checks a resize: only CPU and memory can change, and the pod must keep its QoS class.
 fn check_resize(new: &Value, old: &Value, errors: &mut ErrorList) {
     pod_spec::check_pod(new, errors);
     let root = FieldPath::root("spec");
@@ -110,24 +111,27 @@ fn check_resize(new: &Value, old: &Value, errors: &mut ErrorList) {
     if !check_same_containers(new, old, errors) {
         return;
     }
-    let mut others_unchanged = true;
+
+    if !check_resized(&new["spec"], &old["spec"], &root, "pod-level resource", errors) {
+        errors.forbidden(&root, "only cpu and memory resources are mutable at pod-level");
+    }
     for field in ["containers", "initContainers"] {
         let field_path = root.field(field);
         let pairs = items(&new["spec"][field]).iter().zip(items(&old["spec"][field]));
         for (index, (now, before)) in pairs.enumerate() {
-            let is_resizable = field == "containers" || before["restartPolicy"] == "Always";
-            let changed = now["resources"] != before["resources"];
-            if changed && !is_resizable {
-                let detail = "resources for non-sidecar init containers are immutable";
-                errors.forbidden(&field_path.index(index).field("resources"), detail);
+            let path = field_path.index(index);
+            if check_resized(now, before, &path, "resource", errors) {
+                continue;
             }
-            others_unchanged &=
-                immutable_resources(&now["resources"]) == immutable_resources(&before["resources"]);
-            check_not_removed(&now["resources"], &before["resources"], &field_path.index(index), errors);
+            if field == "containers" {
+                errors.forbidden(&root, "only cpu and memory resources are mutable");
+            } else {
+                errors.forbidden(
+                    &path,
+                    "only cpu and memory resources for init or sidecar containers are mutable",
+                );
+            }
         }
-    }
-    if !others_unchanged {
-        errors.forbidden(&root, "only cpu and memory resources are mutable");
     }
 }
 
@@ -160,7 +164,7 @@ fn has_same_names(one: &[Value], other: &[Value]) -> bool {
 
 /// Returns the resources without those that a resize can change.
 fn immutable_resources(resources: &Value) -> Value {
-    let mut rest = resources.clone();
+    let mut rest = if resources.is_null() { json!({}) } else { resources.clone() };
     for list in ["requests", "limits"] {
         if let Some(Value::Object(amounts)) = rest.get_mut(list) {
             amounts.retain(|name, _| !matches!(name.as_str(), "cpu" | "memory"));
@@ -173,18 +177,26 @@ fn immutable_resources(resources: &Value) -> Value {
     rest
 }
 
-/// Checks that a resize does not remove requests or limits.
-fn check_not_removed(now: &Value, before: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+/// Checks that a resize removes no request or limit of a container or pod spec. Returns whether it changes nothing but
+/// CPU and memory.
+fn check_resized(
+    now: &Value,
+    before: &Value,
+    path: &FieldPath<'_>,
+    noun: &str,
+    errors: &mut ErrorList,
+) -> bool {
     let field_path = path.field("resources");
     for list in ["requests", "limits"] {
         for name in ["cpu", "memory"] {
-            let amount = |resources: &Value| Quantity::from_json(&resources[list][name]);
+            let amount = |parent: &Value| Quantity::from_json(&parent["resources"][list][name]);
             if amount(before).is_some() && amount(now).is_none() {
-                let detail = format!("resource {list} cannot be removed");
+                let detail = format!("{noun} {list} cannot be removed");
                 errors.forbidden(&field_path.field(list), detail.as_str());
             }
         }
     }
+    immutable_resources(&now["resources"]) == immutable_resources(&before["resources"])
 }
 
 /// Prepares an update of `ephemeralcontainers`: only the list of ephemeral containers changes.
@@ -199,7 +211,7 @@ fn ephemeral_update(new: &mut Value, old: &Value, _: &str) {
     });
 }
 
-/// Prepares an update of `resize`: only the resources of containers change.
+/// Prepares an update of `resize`: only the resources of the pod and its containers change.
 fn resize_update(new: &mut Value, old: &Value, _: &str) {
     let requested_spec = new["spec"].take();
     restore_except(new, old, |spec| {
@@ -213,6 +225,14 @@ fn resize_update(new: &mut Value, old: &Value, _: &str) {
                     container["resources"] = requested["resources"].clone();
                 }
             }
+        }
+
+        // Clients that do not know pod-level resources omit them.
+        if let Value::Object(spec) = spec {
+            if requested_spec["resources"].is_object() {
+                spec.insert("resources".to_owned(), requested_spec["resources"].clone());
+            }
+            default_pod_level_resources(spec);
         }
     });
 }
