@@ -478,8 +478,8 @@ async fn resize(
     }
 
     let failed = |error: String| ResizeError::Failed(error);
-    let spec = pod::container(pod, container).ok_or_else(|| failed("no such container".to_owned()))?;
-    let mut resources = qos::container_resources(pod, spec, node.machine.memory_bytes);
+    let spec = pod::find_container(pod, container).ok_or_else(|| failed("no such container".to_owned()))?;
+    let mut resources = qos::container_resources(pod, &spec, node.machine.memory_bytes);
     // The container would not run with invalid options.
     limit_resources(&container_options::read(pod, container).unwrap_or_default(), &mut resources);
     let pod_resources = qos::pod_resources(pod, node.config.pod_pids_limit);

@@ -28,7 +28,7 @@ use api_typed::object::Object as _;
 use client_core::clock::StepDetector;
 use cri::{ContainerStatus, SandboxId, SandboxStatus};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Pod, PodStatus, ResourceRequirements};
 
 pub use self::action_errors::{
     Cause, CreateContainerError, HookError, ImagePullError, MountVolumesError, ReleaseVolumesError,
@@ -43,7 +43,7 @@ use self::retry::RetryState;
 pub use self::status_patch::{status_patch, strategic_list};
 use crate::admission::AdmitRejection;
 pub use crate::admission::ResizeError;
-use crate::{pod, saturating_time};
+use crate::{pod, qos, saturating_time};
 
 /// Failure of the whole pod that does not come from its containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,6 +110,10 @@ pub struct PodStateMachine {
     replaced_sandboxes: Vec<Sandbox>,
     next_sandbox: u32,
     containers: Vec<ManagedContainer>,
+    /// Requests and limits of the whole pod according to its spec.
+    desired_total: Arc<ResourceRequirements>,
+    /// Requests and limits of the whole pod that are in effect. They change when a resize is complete.
+    actuated_total: Arc<ResourceRequirements>,
     /// Whether all containers are being stopped because of a restart rule.
     restarting_all: bool,
     started_at: Timestamp,
@@ -158,10 +162,16 @@ impl PodStateMachine {
     pub fn new(pod: Arc<Pod>, settings: Arc<NodeSettings>, now: Timestamp) -> Self {
         let started_at = pod::status(&pod).start_time.as_ref().map_or(now, |time| time.0);
         let containers = container::managed_containers(&pod);
+        let desired_total = Arc::new(qos::pod_requirements(&pod));
 
         Self {
             terminal_phase: TerminalPhase::of(&pod),
             had_finished: pod::is_terminal(&pod),
+            actuated_total: pod::status(&pod)
+                .resources
+                .clone()
+                .map_or_else(|| desired_total.clone(), Arc::new),
+            desired_total,
             pod,
             settings,
             containers,
@@ -330,6 +340,7 @@ impl PodStateMachine {
             || old.generation != new.generation;
         self.volumes_outdated |= has_changed && pod::spec(&pod).volumes.is_some();
 
+        self.desired_total = Arc::new(qos::pod_requirements(&pod));
         self.terminal_phase = self.terminal_phase.take().or_else(|| TerminalPhase::of(&pod));
         self.pod = pod;
     }

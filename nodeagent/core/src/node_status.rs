@@ -21,6 +21,10 @@ use crate::eviction::NodePressure;
 /// Handlers of RuntimeClasses that a node has, besides the default. The container runtime behaves like runc.
 pub const RUNTIME_HANDLERS: &[&str] = &["runc", nvidia::HANDLERS[0], nvidia::HANDLERS[1]];
 
+/// Features that the API server requires of a node before it accepts a resize that needs them (KEP-5328). Sorted.
+const DECLARED_FEATURES: [&str; 2] =
+    ["InPlacePodLevelResourcesVerticalScaling", "InPlacePodVerticalScalingInitContainers"];
+
 /// Properties of the host and settings of the agent.
 #[derive(Clone, Debug, Default)]
 pub struct MachineInfo {
@@ -129,6 +133,7 @@ pub fn status(
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: machine.port.map_or(0, i32::from) }),
         }),
+        declared_features: Some(DECLARED_FEATURES.map(String::from).into()),
         images: Some(image_list(images)),
         features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
         node_info: Some(machine.info.clone()),

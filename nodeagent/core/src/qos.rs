@@ -53,6 +53,27 @@ pub(crate) fn pod_total(pod: &Pod, kind: ResourceKind, name: &str) -> i64 {
     total.get(name).map_or(0, |amount| in_units(name, *amount))
 }
 
+/// Returns whether the pod as a whole has a limit: a pod-level one, or one in each container.
+fn is_limited(pod: &Pod, name: &str) -> bool {
+    pod::all_containers(pod).all(|it| container_limit(pod, it, name).is_some())
+}
+
+/// Returns the requests and limits of a whole pod with its overhead, in the form of `status.resources`.
+pub(crate) fn pod_requirements(pod: &Pod) -> ResourceRequirements {
+    let list = |kind| {
+        let mut total = component::pod_resources(pod, kind).desired();
+        total.retain(|name, _| kind == ResourceKind::Requests || is_limited(pod, name));
+        let amounts =
+            total.iter().map(|(name, amount)| ((*name).to_owned(), ApiQuantity(amount.to_string())));
+        (!total.is_empty()).then(|| amounts.collect())
+    };
+    ResourceRequirements {
+        requests: list(ResourceKind::Requests),
+        limits: list(ResourceKind::Limits),
+        claims: None,
+    }
+}
+
 /// Returns the QoS class of a pod: the one that the API server has stored, because it does not change when the pod is
 /// resized.
 pub fn qos_class(pod: &Pod) -> QosClass {
@@ -96,8 +117,7 @@ pub fn pod_resources(pod: &Pod, pids_limit: Option<i64>) -> CgroupResources {
         };
     }
     let limit = |name: &str| {
-        let is_limited = pod::all_containers(pod).all(|it| container_limit(pod, it, name).is_some());
-        is_limited.then(|| pod_total(pod, ResourceKind::Limits, name)).filter(|limit| *limit > 0)
+        Some(pod_total(pod, ResourceKind::Limits, name)).filter(|limit| *limit > 0 && is_limited(pod, name))
     };
     let cpu_limit = limit("cpu");
     CgroupResources {

@@ -35,11 +35,14 @@ impl PodStateMachine {
             return;
         }
         let status = pod::status(latest);
+        if let Some(total) = &status.resources {
+            self.actuated_total = total.clone().into();
+        }
         for reported in status.container_statuses.iter().chain(&status.init_container_statuses).flatten() {
             for managed in &mut self.containers {
                 let id = managed.current.as_ref().and_then(container_id);
                 if id.is_some() && id == reported.container_id {
-                    managed.resize.actuated.clone_from(&reported.resources);
+                    managed.resize.restore(reported, &self.actuated_total);
                 }
             }
         }

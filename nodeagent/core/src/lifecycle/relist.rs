@@ -80,7 +80,7 @@ impl PodStateMachine {
             if managed.current.is_none() {
                 managed.restore_from_status(api, now);
             }
-            managed.resize.actuated.clone_from(&api.resources);
+            managed.resize.restore(api, &self.actuated_total);
             if managed.current.as_ref().and_then(container_id) == api.container_id {
                 managed.user = api.user.as_ref().and_then(|user| user.linux.clone());
             }

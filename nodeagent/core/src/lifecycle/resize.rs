@@ -6,18 +6,22 @@
 //!
 //! A container that must restart is admitted first, and stopped once the API has that condition. Then the limits of the
 //! pod change, and the container starts again at once, whatever its exit code was.
+//!
+//! The limits of the pod change with each container. A container without a limit of its own inherits the pod-level
+//! one, and is resized with it. If only the pod changes, one of its running containers carries the request.
 //! <https://kubernetes.io/docs/tasks/configure-pod-container/resize-container-resources/>
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::pod::container_statuses;
 use cri::SandboxId;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, ResourceRequirements};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::container::{ContainerType, ManagedContainer};
+use super::container::ManagedContainer;
 use super::retry::RetryState;
 use super::status::container_id;
 use super::{PodAction, PodStateMachine, ResizeError};
@@ -27,20 +31,27 @@ type Amounts = BTreeMap<String, Quantity>;
 
 /// Resources that can be changed in a running container.
 const COMPUTE: [&str; 2] = ["cpu", "memory"];
-const PENDING: &str = "PodResizePending";
+const RESIZE_PENDING: &str = "PodResizePending";
 const IN_PROGRESS: &str = "PodResizeInProgress";
+
+/// Requests and limits of a container, and of its whole pod at the same time.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Size {
+    pub(super) container: ResourceRequirements,
+    pod: Arc<ResourceRequirements>,
+}
 
 /// Actual and requested resources of one container.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ResizeState {
     /// Resources of the current instance. `None` if unknown.
-    pub(super) actuated: Option<ResourceRequirements>,
+    pub(super) actuated: Option<Size>,
     /// Resources of the latest resize request.
-    requested: Option<ResourceRequirements>,
+    requested: Option<Size>,
     error: Option<ResizeError>,
     pub(super) retry: RetryState,
     step: Step,
-    /// Whether a resize has failed, so that the cgroups of the container or the pod may differ from `actuated`.
+    /// Whether the cgroups of the container or the pod may differ from `actuated`, for example after a failed resize.
     is_incomplete: bool,
 }
 
@@ -58,26 +69,45 @@ enum Step {
     BeforeRestart,
 }
 
+// === impl Size ===
+
+impl Size {
+    /// Returns the resources of the container, with the limits of the pod where it has none.
+    pub(super) fn with_inherited_limits(&self) -> ResourceRequirements {
+        let mut limits = self.pod.limits.clone().unwrap_or_default();
+        limits.extend(self.container.limits.clone().unwrap_or_default());
+        ResourceRequirements { limits: Some(limits), ..self.container.clone() }
+    }
+
+    /// Returns the container's request and its own or inherited limit of one resource.
+    fn amounts<'s>(&'s self, name: &str) -> [Option<&'s Quantity>; 2] {
+        let find = |list: &'s Option<Amounts>| list.as_ref()?.get(name);
+        [find(&self.container.requests), find(&self.container.limits).or(find(&self.pod.limits))]
+    }
+}
+
 // === impl ResizeState ===
 
 impl ResizeState {
     /// Returns the resources that the next instance keeps, because the node does not have those of the spec.
-    pub(super) fn kept_resources(&self) -> Option<&ResourceRequirements> {
+    pub(super) fn kept_size(&self) -> Option<&Size> {
         let is_pending = self.error.as_ref().is_some_and(ResizeError::is_pending);
         self.actuated.as_ref().filter(|_| is_pending && self.step == Step::BeforeRestart)
     }
 
-    /// Returns the state of a container that was just created from `spec` and the [kept](Self::kept_resources) resources.
-    pub(super) fn after_creation(&self, spec: Option<&Container>) -> ResizeState {
-        let of_spec = spec.map(|spec| spec.resources.clone().unwrap_or_default());
-        let actuated = self.kept_resources().cloned().or(of_spec);
+    /// Returns the state of a container that was just created with the [kept](Self::kept_size) size, or else the `requested` one.
+    pub(super) fn after_creation(&self, requested: Size) -> ResizeState {
+        let actuated = Some(self.kept_size().cloned().unwrap_or(requested));
         ResizeState { actuated, is_incomplete: self.is_incomplete, ..ResizeState::default() }
     }
 
-    fn is_actuated(&self, requested: &ResourceRequirements) -> bool {
-        let is_same = |actuated: &ResourceRequirements| {
-            COMPUTE.iter().all(|name| amounts(actuated, name) == amounts(requested, name))
-        };
+    /// Takes over the size that a previous agent has reported for the container and its `pod`.
+    pub(super) fn restore(&mut self, status: &ContainerStatus, pod: &Arc<ResourceRequirements>) {
+        self.actuated = status.resources.clone().map(|container| Size { container, pod: pod.clone() });
+    }
+
+    fn is_actuated(&self, requested: &Size) -> bool {
+        let is_same = |size: &Size| COMPUTE.iter().all(|name| size.amounts(name) == requested.amounts(name));
         !self.is_incomplete && self.actuated.as_ref().is_none_or(is_same)
     }
 }
@@ -85,30 +115,47 @@ impl ResizeState {
 // === impl ManagedContainer ===
 
 impl ManagedContainer {
-    fn requested_resources(&self, pod: &Pod) -> ResourceRequirements {
-        self.spec(pod).and_then(|spec| spec.resources.clone()).unwrap_or_default()
+    /// Returns the size in the spec. `total` is that of the whole pod.
+    pub(super) fn requested_size(&self, pod: &Pod, total: &Arc<ResourceRequirements>) -> Size {
+        let container = self.spec(pod).and_then(|spec| spec.resources.clone()).unwrap_or_default();
+        Size { container, pod: total.clone() }
     }
 
-    /// Returns whether the `resizePolicy` requires a restart to get the resources of the spec.
-    fn resize_requires_restart(&self, pod: &Pod) -> bool {
+    /// Returns whether the `resizePolicy` requires a restart to get the size `new`.
+    fn resize_requires_restart(&self, pod: &Pod, new: &Size) -> bool {
         let Some((spec, old)) = self.spec(pod).zip(self.resize.actuated.as_ref()) else { return false };
-        self.affects_readiness() && requires_restart(spec, old, &self.requested_resources(pod))
+        let mut restart =
+            spec.resize_policy.iter().flatten().filter(|it| it.restart_policy == "RestartContainer");
+        self.affects_readiness()
+            && restart.any(|it| old.amounts(&it.resource_name) != new.amounts(&it.resource_name))
     }
 }
 
 // === impl PodStateMachine ===
 
 impl PodStateMachine {
-    /// Requests a resize if the running container differs from its spec.
+    /// Returns whether each container that runs, or will run again, has the size in the spec.
+    fn are_containers_resized(&self) -> bool {
+        self.containers.iter().all(|managed| {
+            let has_finished = managed.exited().is_some_and(|(code, _)| !managed.restarts(&self.pod, code));
+            has_finished
+                || managed.resize.is_actuated(&managed.requested_size(&self.pod, &self.desired_total))
+        })
+    }
+
+    /// Requests a resize if the running container or its pod differs from the spec.
     pub(super) fn resize(&mut self, index: usize, now: Timestamp) {
         let conditions = self.reported_status().conditions.as_deref().unwrap_or_default();
         let is_announced = condition::find(conditions, IN_PROGRESS).is_some_and(|it| it.is_true());
+        let is_only_pod_outdated = self.actuated_total != self.desired_total && self.are_containers_resized();
         let managed = &mut self.containers[index];
-        if managed.role == ContainerType::Ephemeral || managed.resize.retry.is_in_flight() {
+        if managed.resize.retry.is_in_flight() {
             return;
         }
-        let requested = managed.requested_resources(&self.pod);
-        let admit_only = managed.resize_requires_restart(&self.pod);
+
+        managed.resize.is_incomplete |= is_only_pod_outdated;
+        let requested = managed.requested_size(&self.pod, &self.desired_total);
+        let admit_only = managed.resize_requires_restart(&self.pod, &requested);
         managed.restarts_for_resize &= admit_only;
         let resize = &mut managed.resize;
         if resize.is_actuated(&requested) {
@@ -153,7 +200,7 @@ impl PodStateMachine {
         // A new sandbox has the limits of the spec.
         let current = managed.current.as_ref().filter(|it| it.status.sandbox == *sandbox);
         let Some(id) = current.map(|it| it.status.id.clone()) else { return true };
-        let requested = managed.requested_resources(&self.pod);
+        let requested = managed.requested_size(&self.pod, &self.desired_total);
         let resize = &mut managed.resize;
         let has_failed = resize.step == Step::BeforeRestart && resize.requested.as_ref() == Some(&requested);
         if has_failed || resize.is_actuated(&requested) {
@@ -178,9 +225,10 @@ impl PodStateMachine {
             let last = reported.last_state.as_ref().and_then(|it| it.terminated.as_ref());
             for managed in self.containers.iter_mut().filter(|it| *it.name == *reported.name) {
                 let Some(id) = managed.current.as_ref().and_then(container_id) else { continue };
+                let requested = managed.requested_size(&self.pod, &self.desired_total);
                 let was_stopping = was_running
                     && reported.container_id.as_ref() == Some(&id)
-                    && managed.resize_requires_restart(&self.pod);
+                    && managed.resize_requires_restart(&self.pod, &requested);
                 let was_waiting = last.is_some_and(|it| it.container_id.as_ref() == Some(&id));
                 managed.restarts_for_resize = was_stopping || was_waiting;
             }
@@ -202,8 +250,12 @@ impl PodStateMachine {
             }
             Ok(()) => {
                 let actuated = managed.resize.requested.take();
+                let total = actuated.as_ref().map(|size| size.pod.clone());
                 managed.resize = ResizeState { actuated, ..ResizeState::default() };
                 let message = format!("Container {} resized", managed.name);
+                if let Some(total) = total.filter(|_| self.are_containers_resized()) {
+                    self.actuated_total = total;
+                }
                 return self.record_event(false, "ResizeCompleted", message, Some(index));
             }
             Err(error) => error,
@@ -235,9 +287,10 @@ impl PodStateMachine {
         let failed = errors().find(|error| matches!(error, ResizeError::Failed(_)));
         let in_progress =
             resizing().any(|managed| !managed.resize.error.as_ref().is_some_and(ResizeError::is_pending));
-        for (kind, is_true, error) in
-            [(PENDING, pending.is_some(), pending), (IN_PROGRESS, in_progress && !self.is_stopped(), failed)]
-        {
+        for (kind, is_true, error) in [
+            (RESIZE_PENDING, pending.is_some(), pending),
+            (IN_PROGRESS, in_progress && !self.is_stopped(), failed),
+        ] {
             if !is_true {
                 condition::remove(conditions, kind);
                 continue;
@@ -246,19 +299,6 @@ impl PodStateMachine {
             condition::set_last(conditions, self.new_condition(kind, true, reason, message), now);
         }
     }
-}
-
-/// Returns the request and the limit of one resource.
-fn amounts<'r>(resources: &'r ResourceRequirements, name: &str) -> [Option<&'r str>; 2] {
-    let find = |list: &'r Option<Amounts>| list.as_ref()?.get(name).map(|quantity| quantity.0.as_str());
-    [find(&resources.requests), find(&resources.limits)]
-}
-
-/// Returns whether the container's `resizePolicy` requires a restart for this change.
-fn requires_restart(spec: &Container, old: &ResourceRequirements, new: &ResourceRequirements) -> bool {
-    let policies = spec.resize_policy.iter().flatten();
-    let mut restart = policies.filter(|policy| policy.restart_policy == "RestartContainer");
-    restart.any(|policy| amounts(old, &policy.resource_name) != amounts(new, &policy.resource_name))
 }
 
 // === impl ResizeError ===

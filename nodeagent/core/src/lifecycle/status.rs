@@ -96,6 +96,8 @@ impl PodStateMachine {
             status.message.clone_from(&terminal.message);
         }
         self.set_addresses(&mut status);
+        status.allocated_resources.clone_from(&self.actuated_total.requests);
+        status.resources = Some(self.actuated_total.as_ref().clone());
         let statuses = |roles: &[ContainerType]| -> Vec<ApiStatus> {
             let containers = self.containers.iter().filter(|it| roles.contains(&it.role));
             containers.map(|it| self.container_status(it, now)).collect()
@@ -279,16 +281,13 @@ impl PodStateMachine {
         let (state, last_state) = self.container_states(managed, now);
         // The user is reported together with the start, which saves a write.
         let user = managed.user.clone().filter(|_| state.waiting.is_none());
+        let resources = managed.resize.actuated.as_ref().map(|size| &size.container);
         ApiStatus {
             container_id: current.and_then(container_id),
             image: status.map(|it| it.image.clone()).filter(|image| !image.is_empty()).unwrap_or(spec_image),
             image_id: status.map(|it| it.image_id.clone()).unwrap_or_default(),
-            allocated_resources: managed
-                .resize
-                .actuated
-                .as_ref()
-                .and_then(|resources| resources.requests.clone()),
-            resources: managed.resize.actuated.clone(),
+            allocated_resources: resources.and_then(|it| it.requests.clone()),
+            resources: resources.cloned(),
             last_state: Some(last_state),
             name: managed.name.to_string(),
             ready: match managed.role {

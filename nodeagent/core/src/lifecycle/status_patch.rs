@@ -18,6 +18,8 @@ pub fn status_patch(uid: &str, old: &PodStatus, new: &PodStatus) -> Option<Value
     diff_field(&mut fields, "observedGeneration", &old.observed_generation, &new.observed_generation);
     diff_merged_list(&mut fields, "hostIPs", &old.host_ips, &new.host_ips);
     diff_merged_list(&mut fields, "podIPs", &old.pod_ips, &new.pod_ips);
+    diff_field(&mut fields, "allocatedResources", &old.allocated_resources, &new.allocated_resources);
+    diff_field(&mut fields, "resources", &old.resources, &new.resources);
 
     let atomic_lists = [
         ("containerStatuses", &old.container_statuses, &new.container_statuses),
@@ -52,7 +54,15 @@ fn diff_field<T: Serialize + PartialEq + ?Sized>(
     new: &T,
 ) {
     if old != new {
-        fields.insert(name.into(), serde_json::to_value(new).unwrap_or(Value::Null));
+        let mut value = serde_json::to_value(new).unwrap_or(Value::Null);
+        // A merge would keep the keys that `new` lacks, and the patch would be sent again and again. The server
+        // drops an object with this directive if there is none to replace.
+        if let Value::Object(object) = &mut value
+            && json!(old).is_object()
+        {
+            object.insert("$patch".into(), "replace".into());
+        }
+        fields.insert(name.into(), value);
     }
 }
 

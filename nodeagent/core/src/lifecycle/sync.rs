@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::LinuxContainerUser;
 
 use super::container::{ContainerType, ImagePull, Instance, StartPhase, StopPhase};
+use super::resize::Size;
 use super::{
     CreateContainerError, HookError, ImagePullError, LifecycleHook, PodAction, PodEvent, PodStateMachine,
     PodWorkerState,
@@ -28,6 +29,7 @@ impl PodStateMachine {
         }
         let sandbox = self.current_sandbox().map(|sandbox| sandbox.status.clone());
         if sandbox.is_none() && self.sandboxes.is_empty() && self.run_sandbox.try_begin(&mut self.wake, now) {
+            self.actuated_total = self.desired_total.clone();
             self.actions.push_back(PodAction::RunSandbox { attempt: self.next_sandbox });
         }
         if self.restarting_all && !self.stop_for_restart(now) {
@@ -139,8 +141,9 @@ impl PodStateMachine {
             managed.crash_backoff.record_restart(finished, now);
         }
         managed.start_phase = StartPhase::Creating;
-        let resources = managed.resize.kept_resources().cloned();
-        managed.resize = managed.resize.after_creation(managed.spec(&self.pod));
+        let resources = managed.resize.kept_size().map(Size::with_inherited_limits);
+        managed.resize =
+            managed.resize.after_creation(managed.requested_size(&self.pod, &self.desired_total));
         let container = managed.name.to_string();
         let attempt = managed.next_attempt;
         self.actions.push_back(PodAction::CreateContainer { container, attempt, sandbox, image, resources });

@@ -188,6 +188,9 @@ impl TestNode {
 fn merge(into: &mut serde_json::Value, patch: &serde_json::Value) {
     if let (Some(into), Some(patch)) = (into.as_object_mut(), patch.as_object()) {
         into.extend(patch.clone());
+        for object in into.values_mut().filter_map(serde_json::Value::as_object_mut) {
+            object.remove("$patch");
+        }
     }
 }
 

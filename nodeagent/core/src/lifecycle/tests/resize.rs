@@ -138,3 +138,84 @@ fn restart_does_not_actuate_an_infeasible_resize() {
     let resources = status.container_statuses.unwrap().remove(0).resources;
     assert_eq!(json!(resources), cpu_resources("1"));
 }
+
+/// Runs a pod with one CPU at the pod level. The container `a` has resources of its own, `b` has `resources`.
+fn run_pod_with_pod_level_resources(resources: serde_json::Value, policy: &str) -> TestNode {
+    let policy = json!([{"resourceName": "cpu", "restartPolicy": policy}]);
+    let mut node = TestNode::new(pod(json!({"resources": cpu_resources("1"), "containers": [
+        {"name": "a", "image": "x", "resources": cpu_resources("100m"), "resizePolicy": policy},
+        {"name": "b", "image": "x", "resources": resources, "resizePolicy": policy}]})));
+    node.settle();
+    node.take_log();
+    node
+}
+
+#[test]
+fn pod_level_resize_changes_the_containers_that_inherit_the_limit() {
+    let check = |resources: serde_json::Value, policy: &str, expected: &str| {
+        let mut node = run_pod_with_pod_level_resources(resources, policy);
+        assert_eq!(node.status["resources"], cpu_resources("1"));
+        node.update_spec(|spec| spec["resources"] = cpu_resources("2"));
+        assert_eq!(node.take_log(), expected);
+        assert_eq!(node.status["resources"], cpu_resources("2"));
+        assert_eq!(node.status["allocatedResources"], json!({"cpu": "2"}));
+        assert_eq!(node.condition("PodResizeInProgress"), "none");
+    };
+    check(cpu_resources("100m"), "RestartContainer", "resize a");
+    check(json!({}), "NotRequired", "resize b");
+    check(json!({}), "RestartContainer", "resize b, stop b-0 30, resize b, create b/1, start b");
+}
+
+#[test]
+fn pending_pod_level_resize_can_be_reverted() {
+    let mut node = run_pod_with_pod_level_resources(cpu_resources("100m"), "NotRequired");
+    node.resize_result = Err(ResizeError::Infeasible("too much".into()));
+    node.update_spec(|spec| spec["resources"] = cpu_resources("900"));
+    assert_eq!(node.condition("PodResizePending"), "Infeasible");
+    assert_eq!(node.status["resources"], cpu_resources("1"));
+    node.resize_result = Ok(());
+    node.update_spec(|spec| spec["resources"] = cpu_resources("1"));
+    assert_eq!(node.condition("PodResizePending"), "none");
+}
+
+#[test]
+fn restart_keeps_the_inherited_limit_while_a_resize_is_pending() {
+    let mut node = run_pod_with_pod_level_resources(json!({}), "NotRequired");
+    node.resize_result = Err(ResizeError::Infeasible("too much".into()));
+    node.update_spec(|spec| spec["resources"] = cpu_resources("900"));
+    node.take_log();
+    node.exit("b", 1);
+    assert_eq!(node.take_log(), "resize b, create b/1 with cpu 1, start b, resize b");
+}
+
+#[test]
+fn next_agent_actuates_a_pod_level_resize() {
+    let mut node = run_pod_with_pod_level_resources(json!({}), "NotRequired");
+    let status = Some(node.machine.reported_status().clone());
+    let mut stored = Pod { status, ..(**node.machine.pod()).clone() };
+    stored.spec.as_mut().unwrap().resources = serde_json::from_value(cpu_resources("2")).ok();
+    let containers = node.machine.all_instances().cloned().collect();
+    node.machine = TestNode::machine(stored);
+    node.handle(PodEvent::Relisted(RuntimePodStatus {
+        began: at(0),
+        sandboxes: vec![sandbox(0)],
+        containers,
+    }));
+    node.settle();
+    assert_eq!(node.take_log(), "resize b");
+    assert_eq!(node.status["resources"], cpu_resources("2"));
+}
+
+#[test]
+fn running_init_container_carries_a_resize() {
+    let container = |name: &str| json!([{"name": name, "image": "x", "resources": cpu_resources("1")}]);
+    let mut node =
+        TestNode::new(pod(json!({"initContainers": container("i"), "containers": container("a")})));
+    node.settle();
+    node.take_log();
+    for (list, cpu) in [("initContainers", "2"), ("containers", "3")] {
+        node.update_spec(|spec| spec[list][0]["resources"] = cpu_resources(cpu));
+        assert_eq!(node.take_log(), "resize i");
+        assert_eq!(node.status["resources"], cpu_resources(cpu));
+    }
+}
