@@ -1,13 +1,19 @@
 //! Node admission: checks whether the node can run a pod that was bound to it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use api::component::qos::QosClass;
 use api::component::resources::{ResourceKind, ResourceList};
 use api_typed::component;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::{pod, qos};
+
+/// Condition of a pod whose resize the node has not admitted.
+pub(crate) const RESIZE_PENDING: &str = "PodResizePending";
 
 /// Rejection of a pod. The pod becomes Failed with this reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,14 +64,11 @@ pub fn admit<'a>(
     if let Some(max_pods) = allocatable.get("pods").map(|it| it.value())
         && count >= max_pods
     {
-        return Err(out_of("pods", 1, count, max_pods));
+        return Err(Shortage { name: "pods", request: 1, used: count, capacity: max_pods }.rejection());
     }
-    for ResourceUse { name, request, used, capacity } in
-        resource_use(&["cpu", "memory", "ephemeral-storage"], pod, &allocatable, others.clone())
-    {
-        if request > 0 && used.saturating_add(request) > capacity {
-            return Err(out_of(name, request, used, capacity));
-        }
+    let reserved: Vec<_> = others.clone().map(reserved).collect();
+    if let Some(shortage) = find_shortage(pod, &allocatable, &reserved) {
+        return Err(shortage.rejection());
     }
     let name = node.name();
     if !component::required_node_affinity(pod::spec(pod)).matches(name, &node.metadata.labels) {
@@ -97,27 +100,50 @@ pub fn admit<'a>(
 pub fn can_resize<'a>(
     pod: &Pod,
     allocatable: &BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
-    others: impl Iterator<Item = &'a Pod> + Clone,
+    others: impl Iterator<Item = &'a Pod>,
 ) -> Result<(), ResizeError> {
     let allocatable = component::amounts(Some(allocatable));
-    for ResourceUse { name, request, used, capacity } in
-        resource_use(&["cpu", "memory"], pod, &allocatable, others)
-    {
-        if request > capacity {
-            return Err(ResizeError::Infeasible(format!(
-                "Node didn't have enough capacity: {name}, requested: {request}, capacity: {capacity}"
-            )));
-        }
-        if used.saturating_add(request) > capacity {
-            return Err(ResizeError::Deferred(out_of(name, request, used, capacity).message));
-        }
+    let mut others: Vec<_> = others.collect();
+    others.sort_by_cached_key(|it| resize_order(it));
+    let mut used: Vec<_> = others.iter().copied().chain([pod]).map(reserved).collect();
+
+    // Pods retry independently, so each leaves the room to the pending resizes before it that fit.
+    let earlier = others.iter().take_while(|it| resize_order(it) < resize_order(pod));
+    for (index, other) in earlier.enumerate().filter(|(_, it)| it.condition(RESIZE_PENDING).is_some()) {
+        let before = std::mem::take(&mut used[index]);
+        let fits = find_shortage(other, &allocatable, &used).is_none();
+        let with_resize = component::pod_resources(other, ResourceKind::Requests).effective();
+        used[index] = if fits { with_resize } else { before };
     }
-    Ok(())
+
+    match find_shortage(pod, &allocatable, &used[..others.len()]) {
+        None => Ok(()),
+        Some(Shortage { name, request, capacity, .. }) if request > capacity => Err(ResizeError::Infeasible(
+            format!("Node didn't have enough capacity: {name}, requested: {request}, capacity: {capacity}"),
+        )),
+        Some(shortage) => Err(ResizeError::Deferred(shortage.rejection().message)),
+    }
 }
 
-/// Use of one resource of the node: millicores for `cpu`, otherwise base units.
-struct ResourceUse<'r> {
-    name: &'r str,
+/// Returns the position of a pod among pending resizes. As in the kubelet, the higher priority comes first, then the
+/// QoS class Guaranteed, then the longer wait.
+fn resize_order(pod: &Pod) -> impl Ord {
+    let priority = pod::spec(pod).priority.unwrap_or(0);
+    let since = pod.condition(RESIZE_PENDING).and_then(|it| it.transition_time());
+    (Reverse(priority), qos::qos_class(pod) != QosClass::Guaranteed, since, pod.name(), pod.uid())
+}
+
+/// Returns the requests that a pod holds on the node. A pending resize holds nothing, or two would block each other.
+fn reserved(pod: &Pod) -> ResourceList<'_> {
+    match &pod::status(pod).allocated_resources {
+        Some(allocated) if pod.condition(RESIZE_PENDING).is_some() => component::amounts(Some(allocated)),
+        _ => component::pod_resources(pod, ResourceKind::Requests).effective(),
+    }
+}
+
+/// Resource of which the node has too little: millicores for `cpu`, otherwise base units.
+struct Shortage {
+    name: &'static str,
     /// Request of the pod to check.
     request: i64,
     /// Requests of the other pods.
@@ -126,33 +152,68 @@ struct ResourceUse<'r> {
     capacity: i64,
 }
 
-/// Returns the use of those resources whose capacity is known.
-fn resource_use<'r, 'a>(
-    names: &[&'r str],
-    pod: &Pod,
-    allocatable: &ResourceList<'_>,
-    others: impl Iterator<Item = &'a Pod>,
-) -> Vec<ResourceUse<'r>> {
-    let amount = |list: &ResourceList<'_>, name| list.get(name).map_or(0, |it| qos::in_units(name, *it));
+/// Returns the first resource with a known capacity of which the pod requests more than the `others` leave.
+fn find_shortage(pod: &Pod, allocatable: &ResourceList<'_>, others: &[ResourceList<'_>]) -> Option<Shortage> {
     let requests = component::pod_resources(pod, ResourceKind::Requests).desired();
-    let others: Vec<_> =
-        others.map(|it| component::pod_resources(it, ResourceKind::Requests).effective()).collect();
-    let known = names.iter().filter(|name| allocatable.contains_key(**name));
-    known
-        .map(|name| ResourceUse {
-            name,
-            request: amount(&requests, name),
-            used: others.iter().map(|list| amount(list, name)).fold(0, i64::saturating_add),
-            capacity: amount(allocatable, name),
-        })
-        .collect()
+    ["cpu", "memory", "ephemeral-storage"].into_iter().find_map(|name| {
+        let amount = |list: &ResourceList<'_>| list.get(name).map(|it| qos::in_units(name, *it));
+        let request = amount(&requests).filter(|request| *request > 0)?;
+        let capacity = amount(allocatable)?;
+        let used = others.iter().filter_map(amount).fold(0, i64::saturating_add);
+        (used.saturating_add(request) > capacity).then_some(Shortage { name, request, used, capacity })
+    })
 }
 
-fn out_of(name: &str, request: i64, used: i64, capacity: i64) -> AdmitRejection {
-    AdmitRejection {
-        reason: format!("OutOf{name}"),
-        message: format!(
-            "Node didn't have enough resource: {name}, requested: {request}, used: {used}, capacity: {capacity}"
-        ),
+// === impl Shortage ===
+
+impl Shortage {
+    fn rejection(self) -> AdmitRejection {
+        let Self { name, request, used, capacity } = self;
+        AdmitRejection {
+            reason: format!("OutOf{name}"),
+            message: format!(
+                "Node didn't have enough resource: {name}, requested: {request}, used: {used}, capacity: {capacity}"
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns a pod that has one CPU, and has been waiting for `cpu` since `second`.
+    fn deferred(name: &str, cpu: &str, priority: i32, class: &str, second: u8) -> Pod {
+        let pending = json!({"type": RESIZE_PENDING, "status": "True", "reason": "Deferred",
+            "lastTransitionTime": format!("2026-01-01T00:00:{second:02}Z")});
+        let pod = json!({
+            "metadata": {"name": name},
+            "spec": {"priority": priority, "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]},
+            "status": {"qosClass": class, "allocatedResources": {"cpu": "1"}, "conditions": [pending]}});
+        serde_json::from_value(pod).unwrap()
+    }
+
+    /// Checks which of the pods may be resized on a node with 10 CPUs.
+    #[track_caller]
+    fn check(pods: &[Pod], expected: &str) {
+        let allocatable = serde_json::from_value(json!({"cpu": "10"})).unwrap();
+        let fits = |pod: &&Pod| can_resize(pod, &allocatable, pods.iter().filter(|it| it != pod)).is_ok();
+        assert_eq!(pods.iter().filter(fits).map(|pod| pod.name()).collect::<String>(), expected);
+    }
+
+    #[test]
+    fn deferred_resizes_get_room_by_priority_class_and_age() {
+        let oldest = || deferred("c", "6", 0, "Burstable", 1);
+        check(&[oldest(), deferred("a", "6", 0, "Burstable", 2)], "c");
+        check(&[oldest(), deferred("a", "6", 0, "Guaranteed", 2)], "a");
+        check(&[deferred("a", "6", 0, "Guaranteed", 1), deferred("b", "6", 1, "Burstable", 2)], "b");
+        check(&[oldest(), deferred("a", "4", 0, "Burstable", 2)], "ca");
+    }
+
+    #[test]
+    fn resize_that_does_not_fit_blocks_no_other() {
+        check(&[deferred("a", "10", 1, "Burstable", 1), deferred("b", "9", 0, "Burstable", 2)], "b");
     }
 }

@@ -25,13 +25,13 @@ use super::container::ManagedContainer;
 use super::retry::RetryState;
 use super::status::container_id;
 use super::{PodAction, PodStateMachine, ResizeError};
+use crate::admission::RESIZE_PENDING;
 use crate::pod;
 
 type Amounts = BTreeMap<String, Quantity>;
 
 /// Resources that can be changed in a running container.
 const COMPUTE: [&str; 2] = ["cpu", "memory"];
-const RESIZE_PENDING: &str = "PodResizePending";
 const IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// Requests and limits of a container, and of its whole pod at the same time.
