@@ -43,6 +43,7 @@ use self::retry::RetryState;
 pub use self::status_patch::{status_patch, strategic_list};
 use crate::admission::AdmitRejection;
 pub use crate::admission::ResizeError;
+use crate::backoff::CrashLoopBackoff;
 use crate::{pod, qos, saturating_time};
 
 /// Failure of the whole pod that does not come from its containers.
@@ -339,6 +340,15 @@ impl PodStateMachine {
             || old.annotations != new.annotations
             || old.generation != new.generation;
         self.volumes_outdated |= has_changed && pod::spec(&pod).volumes.is_some();
+
+        // Another image or other resources may end the crashes, so they are tried at once.
+        for managed in &mut self.containers {
+            let [old, new] =
+                [&self.pod, &pod].map(|pod| managed.spec(pod).map(|it| (&it.image, &it.resources)));
+            if old != new {
+                managed.crash_backoff = CrashLoopBackoff::default();
+            }
+        }
 
         self.desired_total = Arc::new(qos::pod_requirements(&pod));
         self.terminal_phase = self.terminal_phase.take().or_else(|| TerminalPhase::of(&pod));

@@ -280,6 +280,21 @@ fn crashing_container_backs_off() {
 }
 
 #[test]
+fn change_of_image_or_resources_resets_the_backoff() {
+    for (field, value) in [("image", json!("y")), ("resources", json!({"requests": {"memory": "1Gi"}}))] {
+        let mut node = TestNode::new(pod(json!({"containers": [{"name": "a", "image": "x"}]})));
+        node.settle();
+        node.exit("a", 1);
+        node.exit("a", 1);
+        node.update_spec(|spec| spec["containers"][0][field] = value);
+        assert_eq!(node.state(0), "running", "{field}");
+        node.exit("a", 1);
+        node.advance_time(11);
+        assert_eq!(node.status["containerStatuses"][0]["restartCount"], 3, "{field}");
+    }
+}
+
+#[test]
 fn pod_with_restart_policy_never_finishes() {
     for (code, phase, reason) in [(0, "Succeeded", "terminated Completed"), (3, "Failed", "terminated Error")]
     {
