@@ -32,7 +32,7 @@ pub(crate) use self::status_writer::{delete_pod, patch_status};
 use crate::context::{KubeletContext, until_listed};
 use crate::image_manager::ImageManager;
 use crate::pod_worker::{ActionExecutor, EventQueue};
-use crate::{container_file, container_log, endpoint_drain, prober, volumes};
+use crate::{container_file, container_log, endpoint_drain, host_path, prober, volumes};
 
 /// Entries of a pod's directory that containers can write: `/etc/hosts`, `/etc/resolv.conf`, `/etc/hostname`, and the
 /// directory of termination messages.
@@ -103,7 +103,13 @@ impl KubeletContext {
         let mut config = cri_config::container_config(pod, spec, options);
         container_options::apply(self, (pod, spec), &extra, &mut config).await?;
         let allocations = self.devices.allocate((pod, spec), sandbox, || self.runtime.list_sandboxes()).await;
-        allocations.map_err(config_error)?.into_iter().for_each(|allocation| allocation.apply(&mut config));
+        for allocation in allocations.map_err(config_error)? {
+            // Like containerd, create a directory for a mount whose source is missing.
+            for mount in &allocation.mounts {
+                host_path::prepare(&allocation.resource, "", &mount.host_path).map_err(config_error)?;
+            }
+            allocation.apply(&mut config);
+        }
         config.cdi_devices.add(self.dra.cdi_devices(pod, spec).await.map_err(config_error)?);
         config.cdi_devices.node_dirs = self.config.node_dirs();
         if let Some(visible_devices) = visible_devices {
