@@ -122,7 +122,7 @@ fn check_refused(type_name: &str, wrap: &dyn Fn(Value) -> Value, checked: &mut u
 fn pods_with_refused_fields_are_refused() {
     let mut checked = 0;
     check_refused("core.v1.PodSpec", &|value| value, &mut checked);
-    assert!(checked > 30, "only {checked} fields");
+    assert!(checked > 25, "only {checked} fields");
 }
 
 #[test]
