@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use api_typed::app::{
     self, APPLIED_DIGEST, App, AppStatus, DEPENDS_ON, JobInputs, JobRuns, ObjectId, RunState, WAIT_FOR,
-    Workload, WorkloadState, job_name,
+    Workload, WorkloadKind, WorkloadState, job_name,
 };
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
@@ -179,6 +179,33 @@ fn is_about_to_run(view: &View, pod: &Pod) -> bool {
 pub(super) fn waiting_for(job: &Job) -> String {
     let name = job.name();
     format!("waiting until Job/{name} of an earlier revision has ended; to stop it, deploy with --stop-jobs")
+}
+
+/// Returns why a Job without dependencies cannot start yet: it would migrate the files of a database that is about to be
+/// replaced. The successor is not awaited, because it may wait for the Job.
+pub(super) fn wait_for_databases(
+    view: &View,
+    job: &Workload,
+    all: &[Workload],
+    plan: &mut Plan,
+) -> Option<String> {
+    if job.kind != WorkloadKind::Job || !job.dependencies.is_empty() || view.stage != Stage::Progressing {
+        return None;
+    }
+
+    let mut has_earlier_pod = |database: &Workload| {
+        let Some(labels) = database.entry["spec"]["selector"]["matchLabels"].as_object() else {
+            return false;
+        };
+        let is_selected = |pod: &Pod| labels.iter().all(|(key, value)| pod.label(key) == value.as_str());
+        let has_started = view.is_applied(database) && Readiness::of(view, database, plan).has_started();
+        let mut pods = view.cache.in_namespace::<Pod>(view.app.namespace());
+        !has_started && pods.any(|pod| phase(pod) == "Running" && is_selected(pod))
+    };
+    let used = job.uses.iter().filter_map(|position| all.get(*position));
+    let mut stopping = used.filter(|it| it.dependencies.is_empty() && app::stops_first(it.entry));
+    let database = stopping.find(|it| has_earlier_pod(it))?;
+    Some(format!("waiting until the earlier pods of {} have stopped", database.service))
 }
 
 /// Returns whether a Job may be connected to a workload.

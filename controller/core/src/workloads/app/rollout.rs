@@ -107,7 +107,10 @@ impl<'a> Rollout<'a> {
         };
         let inputs = || JobInputs::of(workload, all, &claim_uid);
 
-        let waiting = if status.started_at.is_none() { self.wait(view, workload, &status) } else { None };
+        let wait = || {
+            self.wait(view, workload, &status).or_else(|| jobs::wait_for_databases(view, workload, all, plan))
+        };
+        let waiting = status.started_at.is_none().then(wait).flatten();
         let applying = || Readiness::new(WorkloadState::Progressing, "is being applied");
         let (mut readiness, change) = if let Some(why) = waiting {
             let is_job = workload.kind == WorkloadKind::Job;
