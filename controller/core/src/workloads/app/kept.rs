@@ -83,10 +83,11 @@ fn is_own_client(workload: &Workload, all: &[Workload]) -> bool {
     let leads_to_database =
         |it: &Workload| it.is_database() || dependencies(it).into_iter().any(Workload::is_database);
 
-    // A StatefulSet that names a peer or the store of its backups is a database itself.
-    let mut databases = all.iter().filter(|it| it.is_database() && it.service != workload.service);
-    let names_database =
-        workload.kind != WorkloadKind::StatefulSet && databases.any(|it| names_host(workload, it.service));
+    // A database can name the store of its backups. It is then a StatefulSet, or named by another client.
+    let is_named = |it: &Workload, by: &Workload| it.service != by.service && names_host(by, it.service);
+    let names_database = workload.kind != WorkloadKind::StatefulSet
+        && all.iter().any(|it| it.is_database() && is_named(it, workload))
+        && !all.iter().any(|it| it.images().iter().any(is_own) && is_named(workload, it));
     workload.images().iter().any(is_own)
         && (names_database || dependencies(workload).into_iter().any(leads_to_database))
 }

@@ -42,6 +42,19 @@ fn database_stays_at_its_last_working_revision_through_several_rollbacks() {
 }
 
 #[test]
+fn job_without_dependencies_does_not_reach_the_database_that_is_replaced() {
+    let job = |image| object("batch/v1", "Job", "migrate", json!({"template": template("migrate", image)}));
+    let mut shop = Shop::with(&[writer("db", "v1")]);
+    shop.write_spec(json!({"objects": [job("m1"), writer("db", "unready")]}));
+    shop.0.settle();
+    assert_eq!(shop.0.names("jobs"), "");
+    assert_eq!(shop.status().workloads[0].message, "waiting until the earlier pods of db have stopped");
+
+    shop.wait(0);
+    assert_eq!(shop.0.names("jobs"), "migrate-2");
+}
+
+#[test]
 fn errors_at_the_gateway_roll_back_a_service_that_names_a_database() {
     for (name, value, expected) in [
         ("DATABASE_HOST", "db.shop.svc", "v1"),
@@ -66,6 +79,28 @@ fn errors_at_the_gateway_roll_back_a_service_that_names_a_database() {
         assert_eq!(shop.status().revisions[1].reason.as_deref(), Some("GatewayErrors"));
         assert_eq!(shop.images(), format!("app:cluster.local/shop/app:{expected} db:v1"), "{name}={value}");
     }
+}
+
+#[test]
+fn errors_at_the_gateway_keep_a_built_database_that_names_the_store_of_its_backups() {
+    let objects = |tag: &str| {
+        let client = |name: &str, address: &str| {
+            let mut client = writer(name, &format!("cluster.local/shop/{name}:{tag}"));
+            client["spec"]["template"]["spec"]["containers"][0]["env"] =
+                json!([{"name": "URL", "value": address}]);
+            client
+        };
+        let ingress = object("networking.k8s.io/v1", "Ingress", "web", json!({}));
+        [client("app", "db:5432"), client("db", "http://store:9000"), writer("store", "v1"), ingress]
+    };
+    let mut shop = Shop::new();
+    shop.deploy(&objects("v1"));
+    shop.wait(75);
+
+    shop.deploy(&objects("v2"));
+    shop.fail_requests();
+    shop.wait(10);
+    assert_eq!(shop.images(), "app:cluster.local/shop/app:v1 db:cluster.local/shop/db:v2 store:v1");
 }
 
 #[test]
