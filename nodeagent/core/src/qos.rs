@@ -58,13 +58,19 @@ fn is_limited(pod: &Pod, name: &str) -> bool {
     pod::all_containers(pod).all(|it| container_limit(pod, it, name).is_some())
 }
 
+/// Returns an amount as the API server stores it, which parses and prints it again: 500Mi and 100M become 624288k.
+/// With another text, the status would differ from the stored one forever.
+fn as_stored(amount: Quantity) -> ApiQuantity {
+    // Error ignored: a printed quantity can be parsed.
+    ApiQuantity(amount.to_string().parse().unwrap_or(amount).to_string())
+}
+
 /// Returns the requests and limits of a whole pod with its overhead, in the form of `status.resources`.
 pub(crate) fn pod_requirements(pod: &Pod) -> ResourceRequirements {
     let list = |kind| {
         let mut total = component::pod_resources(pod, kind).desired();
         total.retain(|name, _| kind == ResourceKind::Requests || is_limited(pod, name));
-        let amounts =
-            total.iter().map(|(name, amount)| ((*name).to_owned(), ApiQuantity(amount.to_string())));
+        let amounts = total.iter().map(|(name, amount)| ((*name).to_owned(), as_stored(*amount)));
         (!total.is_empty()).then(|| amounts.collect())
     };
     ResourceRequirements {
@@ -170,6 +176,13 @@ mod tests {
     fn pod_of(resources: &str) -> Pod {
         let resources: Value = serde_json::from_str(resources).unwrap();
         pod(json!({"containers": [{"name": "c", "resources": resources}]}))
+    }
+
+    #[test]
+    fn total_has_the_text_that_the_api_server_stores() {
+        let container = |memory: &str| json!({"name": memory, "resources": {"requests": {"memory": memory}}});
+        let total = pod_requirements(&pod(json!({"containers": [container("500Mi"), container("100M")]})));
+        assert_eq!(json!(total), json!({"requests": {"memory": "624288k"}}));
     }
 
     #[test]
