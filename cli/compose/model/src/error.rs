@@ -35,8 +35,12 @@ impl Diagnostic {
 
     /// Replaces the values of variables in the message by `${NAME}`. Short ones stay, because they also occur by chance.
     pub fn hiding(mut self, variables: &BTreeMap<String, String>) -> Self {
-        for (name, value) in variables.iter().filter(|(_, value)| value.len() >= MIN_SECRET_LENGTH) {
-            self.message = self.message.replace(value, &format!("${{{name}}}"));
+        // One value can be a part of another one.
+        let mut secrets = Vec::from_iter(variables.iter().filter(|(_, it)| it.len() >= MIN_SECRET_LENGTH));
+        secrets.sort_by_key(|(_, value)| std::cmp::Reverse(value.len()));
+        for (name, value) in secrets {
+            let hidden = format!("${{{name}}}");
+            self.message = self.message.replace(&format!("{value:?}"), &hidden).replace(value, &hidden);
         }
         self
     }

@@ -107,7 +107,7 @@ impl Substitution<'_, '_> {
             (Some(("-" | "?", _)), true) => self.variable(name),
             (Some(("-", text)), false) | (Some(("+", text)), true) => self.text(text, depth + 1),
             (Some(("+", _)), false) => Ok(()),
-            // In Coolify, the text is a default. Only a generated variable cannot be meant as a message.
+            // A generated variable is a default, as in Coolify. Any other text is a message.
             (Some(("?", text)), false) if is_generated(text) => self.text(text, depth + 1),
             (Some(("?", reason)), false) if !self.cx.hides_names => {
                 // Compose replaces the variables in the reason, whose values may be passwords.

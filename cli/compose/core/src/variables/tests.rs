@@ -123,6 +123,7 @@ services:
 fn required_variable_can_default_to_a_generated_one_and_errors_have_no_values() {
     let password = "abcdefgh".repeat(16);
     let mut loader = loader("TOKEN=token-of-the-cluster");
+    loader.overrides.insert("QUOTED".to_owned(), "token-of-a-\"quote\"".to_owned());
     loader.fallbacks = [("SERVICE_PASSWORD_A".to_owned(), password.clone())].into();
     let load = |keys: &str| {
         compose_model::load(&loader, &files(&format!("services: {{web: {{image: web, {keys}}}}}"), None))
@@ -137,6 +138,7 @@ fn required_variable_can_default_to_a_generated_one_and_errors_have_no_values() 
         r#"ports: ["$SERVICE_PASSWORD_A"]"#,
         r#"init: "$SERVICE_PASSWORD_A""#,
         r#"init: "$TOKEN""#,
+        r#"init: "$QUOTED""#,
         r#"x-orlop: {schedule: "$TOKEN"}"#,
     ] {
         let message = match load(keys) {
