@@ -31,7 +31,7 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         if !old.is_null() && new["metadata"]["annotations"][key] != *kept {
             let annotations = object::map_field_mut(object::meta_mut(new), "annotations");
             object::set_or_remove(annotations, key, kept.clone());
-            // So the controller can update a pod whose definition has changed.
+            // A write to a pending pod recomputes them. The controller uses this after a definition has changed.
             must_compute = admission.updates(kinds::POD) && old["status"]["phase"] == "Pending";
         }
     }
