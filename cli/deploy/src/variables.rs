@@ -9,7 +9,9 @@ use api_typed::object::Object as _;
 use client::core::object::RestMapping;
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
-use compose_core::{Changes, Generator, Selected, Variables, host_variable, wildcard_domain, with_changes};
+use compose_core::{
+    Changes, Generator, Selected, Variables, host_variable, is_kept, wildcard_domain, with_changes,
+};
 use compose_model::{Options, Project};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Secret};
 use kubectl::report;
@@ -34,9 +36,10 @@ pub async fn load(
     options.overrides = with_changes(&stored.set, &stored.staged);
     state.running_variables = stored.running;
     let running = state.running_variables.clone().unwrap_or_default();
+    let names = compose_model::generated_variables(&options, &Disk(&|_| ()));
 
     // Data may depend on a generated password, and the next deployment from another shell would change it back.
-    for (name, kept) in stored.generated.iter().filter(|(name, _)| host_variable(name).is_none()) {
+    for (name, kept) in stored.generated.iter().filter(|(name, _)| names.contains(*name) && is_kept(name)) {
         if options.environment.get(name).is_some_and(|value| value != kept) {
             options.environment.remove(name);
             report!(
@@ -45,11 +48,7 @@ pub async fn load(
         }
     }
 
-    let names = compose_model::generated_variables(&options, &Disk(&|_| ()));
-    if state.app.is_none()
-        && stored.generated.is_empty()
-        && names.iter().any(|it| host_variable(it).is_none())
-    {
+    if state.app.is_none() && stored.generated.is_empty() && names.iter().any(|it| is_kept(it)) {
         let claims = cluster::list::<PersistentVolumeClaim>(&target.client, Some(&target.namespace)).await?;
         if claims.iter().flatten().any(|claim| claim.label(APP_LABEL) == Some(&target.name)) {
             report!(
@@ -70,8 +69,8 @@ pub async fn load(
         options.fallbacks = generator.values(&names, &project);
 
         // A local password is kept like a generated one, because the next deployment may lack it.
-        let local = project.usage.values.iter().filter(|(name, _)| names.contains(*name));
-        for (name, value) in local.filter(|(name, _)| host_variable(name).is_none()) {
+        let local = project.usage.values.iter().filter(|(name, _)| names.contains(*name) && is_kept(name));
+        for (name, value) in local {
             ensure!(
                 stored.generated.get(name).is_none_or(|kept| kept == value),
                 "your .env changes {name}, which a volume may depend on; remove it there, or use `orlop env set`"

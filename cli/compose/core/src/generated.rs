@@ -26,7 +26,7 @@ pub struct Generator<'a> {
     pub options: &'a Options,
     /// Key of the App, from which random values are derived. So they outlast its revisions and the App itself.
     pub key: &'a [u8],
-    /// Values of the revision that runs. They stay if the key is replaced.
+    /// Values of earlier deployments. They stay if the key is replaced.
     pub earlier: &'a BTreeMap<String, String>,
     /// Domain for the names that have no host: see [`wildcard_domain`].
     pub domain: &'a str,
@@ -43,6 +43,12 @@ pub fn host_variable(name: &str) -> Option<(String, Option<u16>)> {
     let with_port = rest.rsplit_once('_').and_then(|(label, port)| Some((label, Some(names::port(port)?))));
     let (label, port) = with_port.unwrap_or((rest, None));
     Some((object_name(label), port))
+}
+
+/// Returns whether a variable is generated, and keeps its first value. Hosts and Supabase's keys follow other settings.
+pub fn is_kept(name: &str) -> bool {
+    split_generated(name)
+        .is_some_and(|(sort, _)| !matches!(sort, "FQDN" | "URL" | "SUPABASEANON" | "SUPABASESERVICE"))
 }
 
 /// Returns a token for a role of Supabase. Its times are fixed, so that it does not change.

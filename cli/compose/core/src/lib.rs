@@ -46,7 +46,7 @@ mod workload;
 
 pub use change::Change;
 pub use container::{NO_ENTRYPOINT, escaped};
-pub use generated::{Generator, host_variable, wildcard_domain};
+pub use generated::{Generator, host_variable, is_kept, wildcard_domain};
 pub use ingress::ingress;
 pub use inputs::{Cluster, HostOption, Image, Inputs, InvalidHost, LocalPath, Options};
 pub use lifecycle::{BY_COMMAND, Operation, OperationError, operate};

@@ -7,7 +7,7 @@ use api_typed::object::Object as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::Client;
-use compose_core::{Changes, HashedSecret, VARIABLES_KEY, VariableError, Variables, with_changes};
+use compose_core::{Changes, HashedSecret, VARIABLES_KEY, VariableError, Variables, is_kept, with_changes};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Secret;
 use serde::Serialize;
@@ -102,7 +102,15 @@ impl Stored {
         }
         if let Some(running) = &stored.running {
             stored.set.clone_from(&running.set);
-            stored.generated.extend(running.generated.clone());
+            // An earlier release of Orlop has recorded a local password only as a value that is used.
+            let local = running
+                .usage
+                .values
+                .iter()
+                .filter(|(name, _)| is_kept(name) && !running.set.contains_key(*name));
+            stored
+                .generated
+                .extend(local.chain(&running.generated).map(|(name, value)| (name.clone(), value.clone())));
         }
         Ok(stored)
     }
