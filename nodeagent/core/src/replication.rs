@@ -21,6 +21,8 @@ const CURRENT_LAG: Duration = Duration::from_secs(5);
 const FIRST_CUT_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time for which the file of a volume may be missing. A restore in place needs two renames to replace it.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time in which a restore makes a node the primary, after it has written the file there.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a node must know about a volume after a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +87,8 @@ pub struct ReplicatedVolume {
     is_current: bool,
     /// Time since which this node should send cuts, but has no file.
     missing_since: Option<Duration>,
+    /// Last time at which this node had no file for pods. `None` if it has been the primary since.
+    empty_at: Option<Duration>,
 }
 
 /// Returns whether a report must replace the one that the Node has. The message of a problem changes with the free space
@@ -108,6 +112,7 @@ impl ReplicatedVolume {
             acknowledged_at: now,
             is_current: false,
             missing_since: None,
+            empty_at: None,
         }
     }
 
@@ -166,6 +171,12 @@ impl ReplicatedVolume {
     /// Processes the file that this node has. Returns whether it has lost the volume, so that the replica is ahead of any
     /// file that takes its place.
     pub fn handle_file(&mut self, file: File, now: Duration) -> bool {
+        if self.record().source() == self.node {
+            self.empty_at = None;
+        } else if file != File::Volume {
+            self.empty_at = Some(now);
+        }
+
         let is_missing = file == File::Missing && self.sends_to().is_some();
         self.missing_since = is_missing.then_some(self.missing_since.unwrap_or(now));
         self.missing_since.is_some_and(|since| now >= since + REPLACEMENT_TIMEOUT)
@@ -231,7 +242,9 @@ impl ReplicatedVolume {
         if record.source() != self.node {
             let deletion =
                 (!self.is_target() && files.replica != File::Missing).then_some(Step::DeleteReplica);
-            return if files.has_volume { Some(Step::KeepVolume) } else { deletion };
+            // Only a restore writes a file on such a node, and it changes the assignment next.
+            let is_restored = self.empty_at.is_some_and(|at| now < at + RESTORE_TIMEOUT);
+            return if files.has_volume { (!is_restored).then_some(Step::KeepVolume) } else { deletion };
         }
 
         if files.has_volume {
@@ -326,6 +339,19 @@ mod tests {
             (primary.access(), primary.report(VOLUME).fence),
             (Access::Leased(None), Fence::Releasing)
         );
+    }
+
+    #[test]
+    fn restored_file_waits_for_its_assignment_but_that_of_a_former_primary_does_not() {
+        let mut replica = node("b");
+        replica.handle_file(File::Missing, at(10));
+        replica.handle_file(File::Volume, at(11));
+        assert_eq!([11, 70].map(|it| replica.next_step(VOLUME, at(it))), [None, Some(Step::KeepVolume)]);
+
+        replica.handle_assignment(assignment(2, ["b", "c"], None));
+        replica.handle_file(File::Volume, at(12));
+        replica.handle_assignment(assignment(3, ["c", "b"], None));
+        assert_eq!(replica.next_step(VOLUME, at(13)), Some(Step::KeepVolume));
     }
 
     #[test]
