@@ -13,7 +13,7 @@ use api::quota::{self, Quota, QuotaResource, ResourceList, counted_until};
 use api::rbac::Rule;
 use api_typed::devices::extended_claim_name;
 use api_typed::object::{Object as _, TypedObject};
-use api_typed::pod::is_terminal;
+use api_typed::pod::{container_statuses, is_terminal};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements, Service};
@@ -99,13 +99,13 @@ fn is_usage_changed(old: &Pod, new: &Pod) -> bool {
         || old.metadata.deletion_grace_period_seconds != new.metadata.deletion_grace_period_seconds
         || old.metadata.generation != new.metadata.generation
         || extended_claim_name(old) != extended_claim_name(new)
-        || container_resources(old) != container_resources(new)
+        || actuated_resources(old) != actuated_resources(new)
 }
 
-/// Returns the actual resources of the pod's containers.
-fn container_resources(pod: &Pod) -> Vec<Option<&ResourceRequirements>> {
-    let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
-    statuses.into_iter().flatten().map(|status| status.resources.as_ref()).collect()
+/// Returns the actual resources of all containers, and of the whole pod.
+fn actuated_resources(pod: &Pod) -> Vec<Option<&ResourceRequirements>> {
+    let total = pod.status.as_ref().and_then(|status| status.resources.as_ref());
+    container_statuses(pod).map(|status| status.resources.as_ref()).chain([total]).collect()
 }
 
 /// Converts a resource to the form that quotas use.

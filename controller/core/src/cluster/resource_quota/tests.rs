@@ -168,3 +168,21 @@ fn usage_is_reduced_only_if_a_live_list_confirms_the_cache() {
     check(&[("a", 5)], true);
     check(&[], true);
 }
+
+#[test]
+fn end_of_any_resize_changes_the_usage() {
+    let pod = |status: Value| serde_json::from_value::<Pod>(json!({"status": status})).unwrap();
+    let statuses = |memory: &str| {
+        let resources = json!({"limits": {"memory": memory}});
+        let list = json!([{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0, "resources": resources}]);
+        [
+            json!({"resources": resources}),
+            json!({"containerStatuses": list}),
+            json!({"initContainerStatuses": list}),
+        ]
+    };
+
+    for (before, after) in statuses("250Mi").into_iter().zip(statuses("50Mi")) {
+        assert!(is_usage_changed(&pod(before), &pod(after.clone())), "{after}");
+    }
+}
