@@ -41,7 +41,7 @@ pub async fn load(
     // Data may depend on a generated password, and the next deployment from another shell would change it back.
     for (name, kept) in stored.generated.iter().filter(|(name, _)| names.contains(*name) && is_kept(name)) {
         if options.environment.get(name).is_some_and(|value| value != kept) {
-            options.environment.remove(name);
+            options.environment.insert(name.clone(), kept.clone());
             report!(
                 "warning: {name} of the shell is ignored, as the App keeps its value; use `orlop env set`"
             );
