@@ -70,7 +70,8 @@ class KubeletHost:
 
         # The disk of this machine may be nearly full.
         settings = {'apiVersion': 'kubelet.config.k8s.io/v1beta1', 'kind': 'KubeletConfiguration', 'cgroupRoot': cgroup,
-                    'evictionHard': {'nodefs.available': '100Mi'}, 'imageGCHighThresholdPercent': 100, 'failCgroupV1': False,
+                    'evictionHard': {'nodefs.available': '100Mi', 'imagefs.available': '100Mi'},
+                    'imageGCHighThresholdPercent': 100, 'failCgroupV1': False,
                     'volumePluginDir': '/var/lib/kubelet/volume-plugins'}
         self.run('cat >/etc/orlop/kubelet.conf.d/lab.conf', json.dumps(settings))
         self.run('cat >/etc/containerd/config.toml', CONTAINERD.format(pause=pause))
