@@ -177,11 +177,6 @@ impl Response {
             None => self,
         }
     }
-
-    /// Adds a `Warning` header (299).
-    pub fn warn(&mut self, text: &str) {
-        self.headers.extend(warning(text));
-    }
 }
 
 /// Returns a `Warning` header, if the text is valid in a header.

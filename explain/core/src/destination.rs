@@ -1,7 +1,6 @@
 //! Destination of a connection, as `orlop why --to` names it.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::str::FromStr;
 
 use url::{Host, Url};
@@ -32,11 +31,6 @@ impl Destination {
     /// Returns the destination of a TCP connection.
     pub fn tcp(host: &str, port: u16) -> Self {
         Self { scheme: String::new(), host: host.to_lowercase(), port, path: String::new() }
-    }
-
-    /// Returns the address, if the host is not a name.
-    pub fn address(&self) -> Option<IpAddr> {
-        self.host.parse().ok()
     }
 
     /// Returns the protocol, as ports of Services spell it.

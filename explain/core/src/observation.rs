@@ -187,25 +187,6 @@ pub fn unless_partial<T>(
 // === impl ObservationRequest ===
 
 impl ObservationRequest {
-    /// Returns the pod that the request is about.
-    pub fn pod(&self) -> Option<&PodRef> {
-        match self {
-            Self::Log { pod, .. }
-            | Self::TimedLog { pod, .. }
-            | Self::KeptLog { pod, .. }
-            | Self::Sockets(pod)
-            | Self::FailedLookups(pod)
-            | Self::PolicyDrops(pod)
-            | Self::Usage(pod) => Some(pod),
-            Self::Storage(_)
-            | Self::GatewayErrors
-            | Self::DeniedRequests { .. }
-            | Self::Network
-            | Self::ControlPlane
-            | Self::Heartbeats => None,
-        }
-    }
-
     /// Returns the permission that the caller needs, and the name of its object.
     pub fn permission(&self) -> (Permission, &str) {
         let (resource, namespace, name) = match self {

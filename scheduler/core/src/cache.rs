@@ -58,11 +58,6 @@ impl SchedulerCache {
         self.cluster.names.len()
     }
 
-    /// Returns the number of placed pods.
-    pub fn pod_count(&self) -> usize {
-        self.cluster.pods.len()
-    }
-
     /// Returns the node of an assumed or bound pod.
     pub fn node_of(&self, pod: &ObjectKey) -> Option<&Arc<str>> {
         self.cluster.pods.get(pod).map(|placed| &placed.node)

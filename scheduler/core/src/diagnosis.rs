@@ -42,8 +42,6 @@ pub struct Diagnosis {
     pub reasons: BTreeMap<Reason, u32>,
     /// Reason why the pod fits on no node at all. Then no node was checked.
     pub pod_reason: Option<Reason>,
-    /// Score of the selected node, if several nodes fit.
-    pub score: Option<i64>,
 }
 
 // === impl Rule ===
@@ -153,11 +151,6 @@ impl ClusterEvents {
     /// Returns whether the sets intersect.
     pub const fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
-    }
-
-    /// Returns whether the set is empty.
-    pub const fn is_empty(self) -> bool {
-        self.0 == 0
     }
 }
 

@@ -108,10 +108,9 @@ impl SchedulerCache {
         let chosen = match feasible.as_slice() {
             _ if nominated.is_some() => nominated,
             [] | [_] => feasible.first(),
-            nodes => score::choose(&plugins.scores(&cycle, nodes), rng).and_then(|(position, score)| {
-                diagnosis.score = Some(score);
-                nodes.get(position)
-            }),
+            nodes => {
+                score::choose(&plugins.scores(&cycle, nodes), rng).and_then(|position| nodes.get(position))
+            }
         };
 
         match chosen {

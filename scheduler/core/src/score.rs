@@ -2,8 +2,8 @@
 
 use rand::Rng;
 
-/// Returns the position of the highest score, and the score. Chooses randomly among equal ones, by reservoir sampling.
-pub(crate) fn choose(scores: &[i64], rng: &mut impl Rng) -> Option<(usize, i64)> {
+/// Returns the position of the highest score. Chooses randomly among equal ones, by reservoir sampling.
+pub(crate) fn choose(scores: &[i64], rng: &mut impl Rng) -> Option<usize> {
     let best = *scores.iter().max()?;
     let mut chosen = None;
     let mut equal = 0_u32;
@@ -13,7 +13,7 @@ pub(crate) fn choose(scores: &[i64], rng: &mut impl Rng) -> Option<(usize, i64)>
             chosen = Some(position);
         }
     }
-    chosen.map(|position| (position, best))
+    chosen
 }
 
 /// Adds the value of each node as a percentage of the maximum, times the weight.

@@ -82,8 +82,6 @@ pub struct QueryOptions {
     pub field_validation: FieldValidation,
     /// Whether an apply takes over fields of other managers.
     pub force: bool,
-    /// Whether to indent the response.
-    pub pretty: bool,
     /// Propagation policy of a deletion.
     pub propagation: Option<DeletionPropagation>,
     /// Grace period of a deletion, in seconds.
@@ -116,7 +114,6 @@ impl QueryOptions {
             "fieldManager" => self.field_manager = value.into(),
             "fieldValidation" => self.field_validation = field_validation(value),
             "force" => self.force = boolean(value),
-            "pretty" => self.pretty = boolean(value),
             "propagationPolicy" => self.propagation = DeletionPropagation::parse(value),
             "orphanDependents" if self.propagation.is_none() => {
                 let orphan = boolean(value);

@@ -48,11 +48,6 @@ impl CorruptionChecker {
         self.checks.get(&index).map(|check| check.local)
     }
 
-    /// Returns the log index of the newest check.
-    pub fn newest(&self) -> Option<u64> {
-        self.checks.last_key_value().map(|(index, _)| *index)
-    }
-
     /// Records a member's hash. Ignored if this member does not know the check.
     pub(crate) fn record_hash(&mut self, index: u64, member: u64, hash: u64) {
         if let Some(check) = self.checks.get_mut(&index) {
@@ -113,7 +108,7 @@ mod tests {
             checker.record_local_hash(index, index);
         }
         assert_eq!(
-            (checker.checks.len(), checker.newest(), checker.local_hash(1)),
+            (checker.checks.len(), checker.local_hash(99), checker.local_hash(1)),
             (MAX_HASH_REPORTS, Some(99), None)
         );
         assert_eq!(checker.result(1, &[1]), HashCheckResult::Pending);

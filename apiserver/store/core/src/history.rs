@@ -122,11 +122,6 @@ impl EventHistory {
         self.compacted_revision
     }
 
-    /// Returns the memory use of the events in bytes.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Sets the size of the live keys and values. The events may have a quarter of it, if that is above the limit:
     /// a list of a large store takes longer, and must end before its revision is compacted.
     pub fn set_data_bytes(&mut self, bytes: u64) {

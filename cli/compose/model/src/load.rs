@@ -106,7 +106,6 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
         name,
         directory,
         compose_files: files,
-        files_read: cx.contents.keys().filter(|path| *path != Path::new("-")).cloned().collect(),
         environment: variables,
         services,
         disabled_services,

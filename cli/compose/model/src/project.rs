@@ -19,8 +19,6 @@ pub struct Project {
     pub directory: PathBuf,
     /// Absolute paths of the Compose files that were named or found, in the order in which they are merged.
     pub compose_files: Vec<PathBuf>,
-    /// Absolute paths of all files that were read, including `.env`, `env_file`, `extends` and `include`.
-    pub files_read: BTreeSet<PathBuf>,
     /// Variables for interpolation: the process's, and those of `.env` or `--env-file`.
     pub environment: BTreeMap<String, String>,
     /// Active services.

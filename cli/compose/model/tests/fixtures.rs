@@ -165,7 +165,6 @@ secrets:
     assert_eq!(web.healthcheck.as_ref().unwrap().interval, Some(Duration::from_secs(60)));
     assert!(web.depends_on.is_empty() && project.disabled_services.contains("debug"));
     assert_eq!(web.source.get("x-orlop").unwrap().to_json(), json!({"port": 80}));
-    assert!(project.files_read.iter().eq(files.keys()));
 }
 
 #[test]

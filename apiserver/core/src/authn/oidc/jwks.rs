@@ -26,10 +26,10 @@ pub enum JwsAlgorithm {
 
 /// Public keys of an issuer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JwkSet(Vec<Jwk>);
+pub struct JwkSet(pub(super) Vec<Jwk>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Jwk {
+pub(super) struct Jwk {
     id: Option<String>,
     material: PublicKey,
 }
@@ -95,16 +95,6 @@ impl JwkSet {
     pub fn parse(document: &Value) -> JwkSet {
         let keys = document["keys"].as_array().into_iter().flatten();
         JwkSet(keys.filter_map(Jwk::parse).collect())
-    }
-
-    /// Returns the number of keys.
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Whether the set has no keys.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// Whether one of the keys made the signature. With an `id`, keys that have another id are skipped.

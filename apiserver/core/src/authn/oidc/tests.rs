@@ -21,7 +21,7 @@ fn key() -> (EcdsaKeyPair, JwkSet) {
         {"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig",
             "x": BASE64.encode(&point[1..33]), "y": BASE64.encode(&point[33..])}]});
     let keys = JwkSet::parse(&keys);
-    assert_eq!(keys.len(), 1);
+    assert_eq!(keys.0.len(), 1);
     (pair, keys)
 }
 

@@ -19,14 +19,14 @@ fn limits_bytes_and_age() {
         history.push(&events, now * 10);
     }
     let (floor, stored) = revision_and_count(&history);
-    assert!(history.bytes() <= 1000 && stored > 1);
+    assert!(history.bytes <= 1000 && stored > 1);
     assert_eq!(floor + stored as u64, state.snapshot().revision());
     assert_eq!(history.since(floor).unwrap().events(state.snapshot()).len(), stored);
     let compacted = CompactedError { requested: floor - 1, oldest: floor };
     assert_eq!(history.since(floor - 1).unwrap_err(), compacted);
     history.trim(1000);
     assert_eq!(revision_and_count(&history), (state.snapshot().revision(), 0));
-    assert_eq!(history.bytes(), 0);
+    assert_eq!(history.bytes, 0);
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn large_store_has_a_longer_history() {
     for _ in 0..100 {
         history.push(&state.commit(&Txn::put("k", "v")).1, 0);
     }
-    assert!((4000..=5000).contains(&history.bytes()), "{}", history.bytes());
+    assert!((4000..=5000).contains(&history.bytes), "{}", history.bytes);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn repeated_updates_store_one_full_value() {
         let (_, events) = state.commit(&Txn::put("k", document(1, version)));
         history.push(&events, 0);
     }
-    let each = history.bytes() / 1000;
+    let each = history.bytes / 1000;
     assert!(each < KvEvent::OVERHEAD + 40 && document(1, 0).len() > 500, "{each} bytes");
 }
 
@@ -183,6 +183,6 @@ proptest! {
             }
         }
         history.trim(i64::MAX);
-        prop_assert_eq!(history.bytes(), 0);
+        prop_assert_eq!(history.bytes, 0);
     }
 }

@@ -177,7 +177,7 @@ fn assume(
     cache: &mut SchedulerCache,
     pod: &Arc<PodInfo>,
 ) -> Result<(ExtendedClaim, Vec<Reservation>), String> {
-    let mut rng = ChaCha8Rng::seed_from_u64(cache.pod_count() as u64);
+    let mut rng = ChaCha8Rng::seed_from_u64(cache.cluster.pods.len() as u64);
     let (result, diagnosis) = cache.schedule(pod, &mut rng);
     let ScheduleResult::Bind { node } = result else { return Err(diagnosis.message()) };
     cache.assume(pod, &node);
