@@ -54,11 +54,8 @@ fn find_tail_start(log_files: &[PathBuf], lines: u64) -> io::Result<(usize, u64)
     for (index, file) in log_files.iter().enumerate().rev() {
         let mut window: u64 = 64 * 1024;
         loop {
-            let (start, end) = match read_tail(file, window) {
-                // The log was rotated and nothing was written since.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => (0, Vec::new()),
-                found => found?,
-            };
+            // The file is missing if the log was rotated and nothing was written since.
+            let (start, end) = hostfile::if_exists(read_tail(file, window))?.unwrap_or_default();
             if let Some(at) = logs::tail_start(&end, wanted) {
                 return Ok((index, start + at as u64));
             }

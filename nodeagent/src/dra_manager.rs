@@ -187,8 +187,6 @@ impl DraManager {
 
 /// Reads a JSON file. Returns an empty value if the file does not exist.
 fn read_json<T: DeserializeOwned + Default>(file: &Path) -> io::Result<T> {
-    match fs::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
-        content => Ok(serde_json::from_slice(&content?)?),
-    }
+    let Some(content) = hostfile::if_exists(fs::read(file))? else { return Ok(T::default()) };
+    Ok(serde_json::from_slice(&content)?)
 }

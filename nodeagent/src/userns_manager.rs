@@ -120,10 +120,7 @@ fn read_range(file: &Path) -> Option<u32> {
 fn lock(claims: &Path) -> io::Result<Flock<File>> {
     loop {
         fs::create_dir_all(claims)?;
-        let dir = match File::open(claims) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            dir => dir?,
-        };
+        let Some(dir) = hostfile::if_exists(File::open(claims))? else { continue };
         let lock = Flock::lock(dir, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
         // `release` may have removed the directory in the meantime.
         let inode = lock.metadata()?.ino();

@@ -256,12 +256,11 @@ fn record_volumes(pod_dir: &Path, volumes: &[Volume]) -> io::Result<()> {
 
 /// Returns the volumes that may have been set up for a pod.
 fn recorded_volumes(pod_dir: &Path) -> io::Result<Vec<Volume>> {
-    match fs::read(pod_dir.join(RECORD_FILE)) {
-        // Error ignored: only a power failure damages the file, and no mount outlasts that.
-        Ok(content) => Ok(serde_json::from_slice(&content).unwrap_or_default()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    let Some(content) = hostfile::if_exists(fs::read(pod_dir.join(RECORD_FILE)))? else {
+        return Ok(Vec::new());
+    };
+    // Error ignored: only a power failure damages the file, and no mount outlasts that.
+    Ok(serde_json::from_slice(&content).unwrap_or_default())
 }
 
 /// Gives the volumes that drivers provide back to them, after the containers of their pod have stopped.
@@ -292,11 +291,7 @@ pub(crate) fn tear_down(pod_dir: &Path) -> io::Result<()> {
 ///
 /// If unmounting fails, deletes nothing: files in a bind mount do not belong to the pod.
 fn delete_pod_dir(dir: &Path) -> io::Result<()> {
-    let real_dir = match dir.canonicalize() {
-        Ok(dir) => dir,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
-    };
+    let Some(real_dir) = hostfile::if_exists(dir.canonicalize())? else { return Ok(()) };
 
     hostfs::mounts::unmount_below(&real_dir)?;
     userns_manager::release(dir)?;

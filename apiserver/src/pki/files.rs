@@ -68,11 +68,7 @@ pub(super) fn check_pair(path: &Path, cert: &CertificateDer<'_>, key: &KeyPair) 
 
 /// Returns the content of a file; `None` if it does not exist.
 pub(super) fn read_optional(path: &Path) -> Result<Option<Vec<u8>>, PkiError> {
-    match std::fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(file_error(path, "reading", source)),
-    }
+    hostfile::if_exists(std::fs::read(path)).map_err(|source| file_error(path, "reading", source))
 }
 
 /// Deletes a file if it exists.

@@ -142,10 +142,8 @@ fn print_test(Record { receivers, errors, test, .. }: Record) -> Result<()> {
 pub async fn request_test(client: &Client, timeout: Duration) -> Result<Record> {
     let id = format!("{:016x}", rand::random::<u64>());
     let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": {TEST_ANNOTATION: id}}}));
-    let secret: Secret = match client.patch(Some(NAMESPACE), NAME, &patch).await {
-        Err(error) if error.is_not_found() => return message(NO_RECEIVER),
-        result => result?,
-    };
+    let patched = client::unless_missing(client.patch::<Secret>(Some(NAMESPACE), NAME, &patch).await)?;
+    let Some(secret) = patched else { return message(NO_RECEIVER) };
     let config = Config::of(&secret);
     if config.receivers.is_empty() {
         return message(config.errors.join("; "));

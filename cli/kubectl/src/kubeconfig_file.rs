@@ -25,11 +25,8 @@ pub fn read(path: &Path) -> Result<Value> {
     let failed = |reason: String| {
         Error::Message(format!("error loading config file \"{}\": {reason}", path.display()))
     };
-    let bytes = match std::fs::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        bytes => bytes.map_err(|error| failed(error.to_string()))?,
-    };
-    match yaml::parse(&bytes).map_err(|error| failed(error.to_string()))?.as_mut_slice() {
+    let bytes = hostfile::if_exists(std::fs::read(path)).map_err(|error| failed(error.to_string()))?;
+    match yaml::parse(&bytes.unwrap_or_default()).map_err(|error| failed(error.to_string()))?.as_mut_slice() {
         [] => Ok(json!({"apiVersion": "v1", "kind": "Config"})),
         [config] if config.is_object() => Ok(config.take()),
         _ => Err(failed("it must contain one object".to_owned())),

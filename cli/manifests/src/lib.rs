@@ -225,9 +225,8 @@ impl ManifestApplier {
         let target = ObjectRef { resource: resource.resource.clone(), key };
 
         // Only an object that this component manages is deleted, and only the one with this UID.
-        let found = match self.client.get_object(&target).await {
-            Err(error) if error.is_not_found() => return Ok(()),
-            found => found?,
+        let Some(found) = client::unless_missing(self.client.get_object(&target).await)? else {
+            return Ok(());
         };
         let managers = found.pointer("/metadata/managedFields").and_then(Value::as_array);
         if !managers.into_iter().flatten().any(|entry| text_at(entry, "/manager") == NAME) {
@@ -242,10 +241,7 @@ impl ManifestApplier {
             propagation: Some(Propagation::Background),
             ..DeleteOptions::default()
         };
-        match self.client.delete_object(&target, &options).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(()),
-        }
+        client::unless_missing(self.client.delete_object(&target, &options).await).map(drop)
     }
 
     /// Returns the inventory. Reads it from the cluster at the first call.

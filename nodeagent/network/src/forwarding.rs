@@ -176,10 +176,7 @@ impl Files {
 impl Record {
     /// Reads the record of this boot. A file that cannot be parsed was cut off by a power loss, so it is of another.
     fn load(path: &Path) -> io::Result<Option<Record>> {
-        let bytes = match fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            bytes => bytes?,
-        };
+        let Some(bytes) = hostfile::if_exists(fs::read(path))? else { return Ok(None) };
         let boot_id = fs::read_to_string(BOOT_ID)?;
         // Error ignored: an invalid record is of another boot.
         Ok(serde_json::from_slice::<Record>(&bytes).ok().filter(|record| record.boot_id == boot_id))

@@ -5,7 +5,6 @@
 mod host_settings;
 
 use std::fs::{self, File};
-use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -206,11 +205,9 @@ pub fn set_link(node: &NodeNetns, up: bool) -> BoxFuture<'_, Result<(), LocalNet
 /// Removes the local network that an earlier process with the same state directory has left.
 pub async fn cleanup_leftovers(state_dir: &Path) -> Result<(), LocalNetworkError> {
     let path = state_dir.join(STATE_FILE);
-    let bytes = match fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(NetError::of(format!("read {}", path.display()))(error).into()),
-    };
+    let bytes =
+        hostfile::if_exists(fs::read(&path)).map_err(NetError::of(format!("read {}", path.display())))?;
+    let Some(bytes) = bytes else { return Ok(()) };
     match serde_json::from_slice::<LocalNetwork>(&bytes) {
         Ok(network) => down(&network).await,
         // The file is written atomically, so an invalid one is not ours.

@@ -198,11 +198,9 @@ async fn written_bytes(node: &KubeletContext, pod: &Pod) -> Result<BTreeMap<Stri
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         let mut sizes = BTreeMap::new();
         for name in names {
-            match volumes::written_bytes(&volumes::volume_dir(&pod_dir, &name), since, deadline) {
-                // The volume is not set up yet.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                size => sizes.extend([(name, size?)]),
-            }
+            let size = volumes::written_bytes(&volumes::volume_dir(&pod_dir, &name), since, deadline);
+            // The directory is missing if the volume is not set up yet.
+            sizes.extend(hostfile::if_exists(size)?.map(|size| (name, size)));
         }
         Ok(sizes)
     };
@@ -247,10 +245,8 @@ fn volume_files(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
 
     let mut files = BTreeMap::new();
     for (name, volume) in volumes.chain(replicas) {
-        let modified = match volume.path().metadata() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            metadata => metadata?.modified()?,
-        };
+        let Some(metadata) = hostfile::if_exists(volume.path().metadata())? else { continue };
+        let modified = metadata.modified()?;
 
         // The time is in the future if the clock was set back.
         let age = modified.elapsed().map_or(0, |age| age.as_secs());

@@ -53,10 +53,8 @@ pub(crate) fn read_env_files(
 /// Returns the content of a file with at most `limit` bytes, or `None` if it does not exist. Symlinks are resolved as if
 /// the volume were the root directory.
 fn read(volume: &Path, path: &str, limit: usize) -> io::Result<Option<Vec<u8>>> {
-    let found = match Located::find(volume, Path::new(path), ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        found => found?,
-    };
+    let found = Located::find(volume, Path::new(path), ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV);
+    let Some(found) = hostfile::if_exists(found)? else { return Ok(None) };
     let mut content = Vec::new();
     found.open()?.take(limit as u64 + 1).read_to_end(&mut content)?;
     if content.len() > limit {

@@ -183,10 +183,10 @@ pub fn signing_request(name: &str) -> Result<(String, JoinNodeRequest)> {
 pub fn finish_interrupted(file: &AgentConfig) -> Result<()> {
     let path = pending_path(file);
     let context = || format!("installing the renewed certificate in {}", path.display());
-    let identity: Identity = match std::fs::read(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        content => serde_json::from_slice(&content.with_context(context)?).with_context(context)?,
+    let Some(content) = hostfile::if_exists(std::fs::read(&path)).with_context(context)? else {
+        return Ok(());
     };
+    let identity: Identity = serde_json::from_slice(&content).with_context(context)?;
     // `cert_reload` can see files that do not match between these writes; it then tries again.
     write_private(&file.ca_file, identity.ca_bundle.as_bytes())?;
     write_private(&file.key, identity.key.as_bytes())?;

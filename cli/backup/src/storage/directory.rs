@@ -8,7 +8,7 @@ use std::sync::mpsc;
 
 use anyhow::Result;
 use bytes::Bytes;
-use hostfile::{Access, Durability};
+use hostfile::{Access, Durability, if_exists};
 
 use super::Storage;
 use super::timeout::{TIMEOUT, transfer_time};
@@ -16,20 +16,12 @@ use super::timeout::{TIMEOUT, transfer_time};
 /// Absolute path of a repository.
 pub(super) struct Directory(pub PathBuf);
 
-/// Converts the error for a missing file to `None`.
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 /// Returns the names in a directory, with the sizes of those that are files.
 fn entries(directory: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
     let mut entries = Vec::new();
-    for entry in if_found(fs::read_dir(directory))?.into_iter().flatten() {
+    for entry in if_exists(fs::read_dir(directory))?.into_iter().flatten() {
         let entry = entry?;
-        let Some(metadata) = if_found(fs::metadata(entry.path()))? else { continue };
+        let Some(metadata) = if_exists(fs::metadata(entry.path()))? else { continue };
         let size = (!entry.file_type()?.is_dir()).then_some(metadata.len());
         entries.push((entry.file_name().to_string_lossy().into_owned(), size));
     }
@@ -68,7 +60,7 @@ impl Storage for Directory {
     }
 
     fn size(&self, path: &str) -> Result<Option<u64>> {
-        Ok(self.in_time(path, 0, |path| if_found(fs::metadata(path)))?.map(|metadata| metadata.len()))
+        Ok(self.in_time(path, 0, |path| if_exists(fs::metadata(path)))?.map(|metadata| metadata.len()))
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
@@ -100,6 +92,6 @@ impl Storage for Directory {
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        self.in_time(path, 0, |path| if_found(fs::remove_file(path)).map(drop))
+        self.in_time(path, 0, |path| if_exists(fs::remove_file(path)).map(drop))
     }
 }

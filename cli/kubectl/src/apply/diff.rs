@@ -131,10 +131,7 @@ async fn dry_run(session: &CliSession, arguments: &DiffArgs, object: &ManifestOb
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let live = match client.get_object(target).await {
-            Err(error) if error.is_not_found() => Value::Null,
-            live => live?,
-        };
+        let live = client::unless_missing(client.get_object(target).await)?.unwrap_or(Value::Null);
         let merged = if arguments.server_side {
             let mut request = DryRun::Server.patch(PatchType::Apply, object.value.clone());
             request.params = WriteParams { force: arguments.force_conflicts, ..DryRun::Server.params() };

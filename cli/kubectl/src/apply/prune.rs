@@ -124,9 +124,6 @@ pub async fn delete(
     let uid = Some(text_at(&object.value, "/metadata/uid").to_owned());
     let precondition = Precondition { uid, resource_version: None };
     let options = DeleteOptions { precondition, dry_run: dry_run == DryRun::Server, ..options.clone() };
-    match session.client.delete_object(&object.target, &options).await {
-        Ok(_) => Ok(Some(object.value)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(session.connection_error(error.into())),
-    }
+    let deleted = client::unless_missing(session.client.delete_object(&object.target, &options).await);
+    Ok(deleted.map_err(|error| session.connection_error(error.into()))?.map(|_| object.value))
 }

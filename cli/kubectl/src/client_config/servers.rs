@@ -113,19 +113,14 @@ pub fn refresh_servers<'a>(
 /// Asks the cluster for the endpoints of all servers.
 async fn read_endpoints(client: &Client) -> Result<Vec<Endpoint>> {
     let members: Vec<MemberInfo> = client.get_path(api_admin::MEMBERS).await?;
-    let network: NetworkStatus = match client.get_path(overlay::status::PATH).await {
-        Err(error) if error.is_not_found() => NetworkStatus::default(),
-        network => network?,
-    };
+    let network: NetworkStatus =
+        client::unless_missing(client.get_path(overlay::status::PATH).await)?.unwrap_or_default();
 
     let mut endpoints = Vec::new();
     for member in &members {
         let host = network.hosts.iter().find(|host| host.server.as_ref() == Some(&member.name));
         let path = format!("/api/v1/nodes/{}", host.map_or(&member.name, |host| &host.name));
-        let node: Value = match client.get_path(&path).await {
-            Err(error) if error.is_not_found() => Value::Null,
-            node => node?,
-        };
+        let node = client::unless_missing(client.get_path(&path).await)?.unwrap_or(Value::Null);
         let annotation = node["metadata"]["annotations"][ANNOTATION].as_str();
         // Error ignored: the server is still reached at its addresses.
         let destination = annotation.and_then(|text| text.parse::<Destination>().ok());

@@ -220,9 +220,8 @@ async fn forward_changes(
 async fn job_finished(session: &CliSession, job: Option<&ObjectRef>) -> Result<(), ClientError> {
     let Some(target) = job else { return std::future::pending().await };
     loop {
-        let job = match session.client.get_object(target).await {
-            Err(error) if error.is_not_found() => return Ok(()),
-            job => job?,
+        let Some(job) = client::unless_missing(session.client.get_object(target).await)? else {
+            return Ok(());
         };
         if ["Complete", "Failed"].into_iter().any(|kind| pod_lookup::condition(&job, kind) == "True") {
             return Ok(());

@@ -170,10 +170,8 @@ async fn read(session: &CliSession, app: &App, revisions: &[&Revision]) -> Resul
     for revision in revisions {
         let key = ObjectKey::new(app.namespace(), revision.name.as_str());
         let target = ObjectRef { resource: RestMapping::of::<ControllerRevision>(), key };
-        match session.client.get_object(&target).await {
-            Err(error) if error.is_not_found() => {}
-            object => _ = stored.insert(revision.number, object?),
-        }
+        let object = client::unless_missing(session.client.get_object(&target).await)?;
+        stored.extend(object.map(|object| (revision.number, object)));
     }
     Ok(stored)
 }

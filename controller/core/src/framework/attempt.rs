@@ -378,11 +378,7 @@ fn decode<T: serde::de::DeserializeOwned>(response: &Bytes) -> Result<T, ClientE
 fn existing<T: serde::de::DeserializeOwned>(
     response: Result<Bytes, ClientError>,
 ) -> Result<Option<T>, ClientError> {
-    match response {
-        Ok(response) => decode(&response).map(Some),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error),
-    }
+    client_core::error::unless_missing(response)?.map(|response| decode(&response)).transpose()
 }
 
 fn metadata_in(response: Result<Bytes, ClientError>) -> Result<Option<ObjectMeta>, ClientError> {

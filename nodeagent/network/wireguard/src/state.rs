@@ -59,15 +59,11 @@ pub fn has_state(dir: &Path) -> bool {
 
 /// Returns the content of a file; `None` if it is missing or damaged. The servers can replace both files.
 fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    match std::fs::read(path) {
-        Ok(bytes) => {
-            // The error could quote a key.
-            let content = serde_json::from_slice(&bytes);
-            Ok(content.inspect_err(|_| tracing::warn!(?path, "ignoring a damaged file")).ok())
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    let Some(bytes) = hostfile::if_exists(std::fs::read(path))? else { return Ok(None) };
+
+    // The error could quote a key.
+    let content = serde_json::from_slice(&bytes);
+    Ok(content.inspect_err(|_| tracing::warn!(?path, "ignoring a damaged file")).ok())
 }
 
 fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {

@@ -185,11 +185,9 @@ fn set_memory_v2(dir: &Path, bytes: Option<i64>) -> Result<(), CgroupError> {
 
 fn set_swap(dir: &Path, limit: Option<i64>) -> Result<(), CgroupError> {
     let value = if limit.is_some() { "0" } else { "max" };
-    match tree::write(&dir.join("memory.swap.max"), value) {
-        // The kernel does not support swap.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        outcome => outcome.map_err(|error| rejected(MEMORY_LIMIT, value, error)),
-    }
+    // The file is missing if the kernel does not support swap.
+    hostfile::ignore_not_found(tree::write(&dir.join("memory.swap.max"), value))
+        .map_err(|error| rejected(MEMORY_LIMIT, value, error))
 }
 
 #[cfg(test)]

@@ -123,11 +123,7 @@ pub(crate) fn kill(dir: &Path) {
 
 /// Kills all processes in a cgroup and its children, and removes the cgroups.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
-    };
+    let Some(entries) = hostfile::if_exists(fs::read_dir(dir))? else { return Ok(()) };
     for entry in entries.flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove(&entry.path())?;

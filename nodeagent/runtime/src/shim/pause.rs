@@ -98,10 +98,7 @@ struct PodNamespaces {
 
 impl PodNamespaces {
     fn open(pins: &Path) -> io::Result<PodNamespaces> {
-        let open = |name: &str| match File::open(pins.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            file => file.map(Some),
-        };
+        let open = |name: &str| hostfile::if_exists(File::open(pins.join(name)));
         let others = [
             (CloneFlags::CLONE_NEWNET, open("net")?),
             (CloneFlags::CLONE_NEWIPC, open("ipc")?),
