@@ -28,7 +28,8 @@ pub struct ParsedRequest {
 }
 
 /// Verb of a request, as in RBAC rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum RequestVerb {
     /// GET of one object, or of a non-resource path.
     Get,
@@ -51,6 +52,7 @@ pub enum RequestVerb {
     /// OPTIONS of a non-resource path.
     Options,
     /// Another HTTP method. In RBAC only the verb `*` allows it, and only proxied backends can handle it.
+    #[strum(serialize = "")]
     Other,
 }
 
@@ -106,19 +108,7 @@ pub enum Consistency {
 impl RequestVerb {
     /// Returns the name of the verb in RBAC rules.
     pub fn as_str(self) -> &'static str {
-        match self {
-            RequestVerb::Get => "get",
-            RequestVerb::List => "list",
-            RequestVerb::Watch => "watch",
-            RequestVerb::Create => "create",
-            RequestVerb::Update => "update",
-            RequestVerb::Patch => "patch",
-            RequestVerb::Delete => "delete",
-            RequestVerb::DeleteCollection => "deletecollection",
-            RequestVerb::Head => "head",
-            RequestVerb::Options => "options",
-            RequestVerb::Other => "",
-        }
+        self.into()
     }
 }
 

@@ -40,7 +40,8 @@ enum KeyCommand {
 }
 
 /// Keys of a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 enum KeyType {
     /// Cluster CA
     Ca,
@@ -94,12 +95,7 @@ pub fn run(arguments: &KeyArgs) -> RunningCommand<'_> {
 
 impl KeyType {
     fn name(self) -> &'static str {
-        match self {
-            KeyType::Ca => "ca",
-            KeyType::ServiceAccount => "service-account",
-            KeyType::Encryption => "encryption",
-            KeyType::Wireguard => "wireguard",
-        }
+        self.into()
     }
 
     /// Returns `None` for the keys that are not in the keyring of the servers.

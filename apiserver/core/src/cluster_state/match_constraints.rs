@@ -12,7 +12,8 @@ use serde_json::Value;
 use crate::object;
 
 /// Operation of a request, as in the `operations` of a rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE")]
 pub(crate) enum AdmissionOperation {
     Create,
     Update,
@@ -73,12 +74,7 @@ pub(crate) fn is_excluded(resource: &Resource) -> bool {
 impl AdmissionOperation {
     /// Returns the name that rules and reviews use.
     pub fn as_str(self) -> &'static str {
-        match self {
-            AdmissionOperation::Create => "CREATE",
-            AdmissionOperation::Update => "UPDATE",
-            AdmissionOperation::Delete => "DELETE",
-            AdmissionOperation::Connect => "CONNECT",
-        }
+        self.into()
     }
 }
 

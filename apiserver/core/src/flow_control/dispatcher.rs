@@ -32,7 +32,8 @@ pub enum Admission {
 }
 
 /// Reason why a request gets no seat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Rejection {
     /// No seat is available, and the priority level has no queues.
     ConcurrencyLimit,
@@ -266,11 +267,7 @@ impl Level {
 impl Rejection {
     /// Returns the label `reason` of kube-apiserver's metrics.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Rejection::ConcurrencyLimit => "concurrency-limit",
-            Rejection::QueueFull => "queue-full",
-            Rejection::TimeOut => "time-out",
-        }
+        self.into()
     }
 }
 

@@ -52,7 +52,8 @@ pub struct CrdDependency {
 }
 
 /// Type of a watch event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum WatchEventType {
     /// The object was created, or it now matches the selector.
     Added,
@@ -67,11 +68,7 @@ pub enum WatchEventType {
 impl WatchEventType {
     /// Returns the type as it is sent to clients.
     pub fn as_str(self) -> &'static str {
-        match self {
-            WatchEventType::Added => "ADDED",
-            WatchEventType::Modified => "MODIFIED",
-            WatchEventType::Deleted => "DELETED",
-        }
+        self.into()
     }
 }
 

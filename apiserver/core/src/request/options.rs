@@ -5,7 +5,7 @@ use crate::request::continue_token;
 use crate::response::Response;
 
 /// Handling of unknown and duplicate fields in a body.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::EnumString)]
 pub enum FieldValidation {
     /// Drop them silently.
     Ignore,
@@ -17,7 +17,7 @@ pub enum FieldValidation {
 }
 
 /// Effect of a deletion on the dependents of the object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum DeletionPropagation {
     /// They are not deleted.
     Orphan,
@@ -36,16 +36,12 @@ impl DeletionPropagation {
 
     /// Returns the value in a query.
     pub fn as_str(self) -> &'static str {
-        match self {
-            DeletionPropagation::Orphan => "Orphan",
-            DeletionPropagation::Background => "Background",
-            DeletionPropagation::Foreground => "Foreground",
-        }
+        self.into()
     }
 }
 
 /// Meaning of `resourceVersion` in a list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
 pub enum VersionMatch {
     /// Exactly that revision.
     Exact,
@@ -106,13 +102,13 @@ impl QueryOptions {
             "labelSelector" => self.label_selector = value.into(),
             "fieldSelector" => self.field_selector = value.into(),
             "resourceVersion" => self.resource_version = value.into(),
-            "resourceVersionMatch" => self.version_match = version_match(value),
+            "resourceVersionMatch" => self.version_match = value.parse().ok(),
             "allowWatchBookmarks" => self.bookmarks = boolean(value),
             "sendInitialEvents" if !value.is_empty() => self.send_initial_events = Some(boolean(value)),
             "timeoutSeconds" => self.timeout_seconds = number(key, value)?.map(|s| s.max(0) as u64),
             "dryRun" => self.dry_run |= !value.is_empty(),
             "fieldManager" => self.field_manager = value.into(),
-            "fieldValidation" => self.field_validation = field_validation(value),
+            "fieldValidation" => self.field_validation = value.parse().unwrap_or_default(),
             "force" => self.force = boolean(value),
             "propagationPolicy" => self.propagation = DeletionPropagation::parse(value),
             "orphanDependents" if self.propagation.is_none() => {
@@ -124,22 +120,6 @@ impl QueryOptions {
             _ => {}
         }
         Ok(())
-    }
-}
-
-fn version_match(value: &str) -> Option<VersionMatch> {
-    match value {
-        "Exact" => Some(VersionMatch::Exact),
-        "NotOlderThan" => Some(VersionMatch::NotOlderThan),
-        _ => None,
-    }
-}
-
-fn field_validation(value: &str) -> FieldValidation {
-    match value {
-        "Strict" => FieldValidation::Strict,
-        "Ignore" => FieldValidation::Ignore,
-        _ => FieldValidation::Warn,
     }
 }
 

@@ -16,8 +16,9 @@ const MAX_NAME_CHARS: usize = 63;
 const MAX_ENDPOINTS: usize = 2;
 
 /// State of the path between two hosts. A greater one needs more attention.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, strum::IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum PathState {
     /// One of the nodes is not ready.
     Down,
@@ -74,16 +75,7 @@ pub struct Reports<'a> {
 impl PathState {
     /// Returns the word for users.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Down => "down",
-            Self::Idle => "idle",
-            Self::Direct => "direct",
-            Self::Plain => "plain",
-            Self::Relayed => "relayed",
-            Self::Connecting => "connecting",
-            Self::Unknown => "unknown",
-            Self::Unreachable => "unreachable",
-        }
+        self.into()
     }
 }
 

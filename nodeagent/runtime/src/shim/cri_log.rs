@@ -8,21 +8,13 @@ use std::path::PathBuf;
 const MAX_LINE: usize = 16 * 1024;
 
 /// Output stream of a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::AsRefStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Stream {
     /// Standard output.
     Stdout,
     /// Standard error.
     Stderr,
-}
-
-impl Stream {
-    fn name(self) -> &'static str {
-        match self {
-            Stream::Stdout => "stdout",
-            Stream::Stderr => "stderr",
-        }
-    }
 }
 
 /// Open CRI log file.
@@ -98,7 +90,7 @@ fn open(path: &PathBuf) -> io::Result<File> {
 }
 
 fn append_entry(out: &mut Vec<u8>, time: &str, stream: Stream, tag: u8, head: &[u8], tail: &[u8]) {
-    for part in [time.as_bytes(), b" ", stream.name().as_bytes(), b" ", &[tag], b" ", head, tail, b"\n"] {
+    for part in [time.as_bytes(), b" ", stream.as_ref().as_bytes(), b" ", &[tag], b" ", head, tail, b"\n"] {
         out.extend_from_slice(part);
     }
 }

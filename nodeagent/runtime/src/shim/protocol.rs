@@ -14,7 +14,7 @@ pub const MAX_PAYLOAD: usize = 1 << 20;
 pub const HEADER_BYTES: usize = 5;
 
 /// Frame type of the shim protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::FromRepr)]
 #[repr(u8)]
 pub enum FrameType {
     /// Request: start the container. The response is `Ok` (payload: pid as decimal text) or `Error`.
@@ -45,19 +45,6 @@ pub enum FrameType {
     Stdout = 67,
     /// Stream from the process: stderr.
     Stderr = 68,
-}
-
-impl FrameType {
-    /// Returns the frame type for a byte of the header.
-    pub fn from_byte(byte: u8) -> Option<FrameType> {
-        use FrameType::*;
-        [
-            Start, Signal, Exec, Attach, ReopenLog, Wait, Ok, Error, Exit, Stdin, CloseStdin, Resize, Stdout,
-            Stderr,
-        ]
-        .into_iter()
-        .find(|kind| *kind as u8 == byte)
-    }
 }
 
 /// Appends a frame to `out`.
@@ -91,7 +78,7 @@ pub enum ParseResult<'a> {
 pub fn parse(buffer: &[u8]) -> ParseResult<'_> {
     let Some((header, rest)) = buffer.split_at_checked(HEADER_BYTES) else { return ParseResult::Incomplete };
     let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
-    let Some(kind) = FrameType::from_byte(header[4]) else { return ParseResult::Malformed };
+    let Some(kind) = FrameType::from_repr(header[4]) else { return ParseResult::Malformed };
     if length > MAX_PAYLOAD {
         return ParseResult::Malformed;
     }
