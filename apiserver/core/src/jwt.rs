@@ -32,7 +32,8 @@ pub enum JwtError {
 }
 
 /// A key that signs tokens.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("SigningKey {{ id: {id:?}, .. }}")]
 pub struct SigningKey {
     pair: Arc<KeyPair>,
     id: String,
@@ -131,12 +132,6 @@ impl SigningKey {
             KeyPair::EdDsa(_) => &ED25519,
         };
         UnparsedPublicKey::new(algorithm, self.pair.public_key()).verify(message, signature).is_ok()
-    }
-}
-
-impl std::fmt::Debug for SigningKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SigningKey").field("id", &self.id).finish_non_exhaustive()
     }
 }
 

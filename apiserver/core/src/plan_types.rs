@@ -91,25 +91,13 @@ enum TemplateKind {
 pub(crate) type PlanResult<T = RequestPlan> = Result<T, PlanError>;
 
 /// Reason why planning stops early.
+#[derive(derive_more::From)]
 pub(crate) enum PlanError {
     /// The request is rejected.
+    #[from(ApiError, Status)]
     Rejected(ApiError),
     /// Webhooks must be called first.
     NeedsWebhooks(WebhookCalls),
-}
-
-// === impl PlanError ===
-
-impl From<ApiError> for PlanError {
-    fn from(rejection: ApiError) -> PlanError {
-        PlanError::Rejected(rejection)
-    }
-}
-
-impl From<Status> for PlanError {
-    fn from(status: Status) -> PlanError {
-        PlanError::Rejected(status.into())
-    }
 }
 
 // === impl RequestPlan ===

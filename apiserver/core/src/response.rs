@@ -41,9 +41,10 @@ pub enum BodyChunks {
 }
 
 /// One of the buffers of a body.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::From)]
 pub enum BodyChunk {
     /// Bytes that are ready to be sent.
+    #[from]
     Plain(Bytes),
     /// Part of a stored value, which is unpacked when it is sent.
     Packed(StoredValue, Range<usize>),
@@ -91,12 +92,6 @@ impl BodyChunk {
             BodyChunk::Plain(bytes) => out.extend_from_slice(bytes),
             BodyChunk::Packed(value, part) => out.extend_from_slice(&value.bytes()[part.clone()]),
         }
-    }
-}
-
-impl From<Bytes> for BodyChunk {
-    fn from(bytes: Bytes) -> BodyChunk {
-        BodyChunk::Plain(bytes)
     }
 }
 

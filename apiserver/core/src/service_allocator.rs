@@ -34,7 +34,8 @@ const MAX_CANDIDATES: usize = u32::MAX as usize;
 const SERVICE_CIDRS: &[u8] = b"/networking.k8s.io/servicecidrs/";
 
 /// The service that owns a claim. The value of the claim is `NAMESPACE/NAME`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, derive_more::Display)]
+#[display("{namespace}/{name}")]
 pub(crate) struct ServiceRef<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
@@ -78,12 +79,6 @@ impl<'a> ServiceRef<'a> {
     pub fn parse(claim: &'a str) -> Option<ServiceRef<'a>> {
         let (namespace, name) = claim.split_once('/')?;
         Some(ServiceRef { namespace, name })
-    }
-}
-
-impl std::fmt::Display for ServiceRef<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.name)
     }
 }
 

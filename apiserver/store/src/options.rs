@@ -1,6 +1,5 @@
 //! Options of a store.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -41,7 +40,8 @@ pub enum InitialCluster {
 pub type DiskWrapper = Arc<dyn Fn(Arc<dyn Disk>) -> Arc<dyn Disk> + Send + Sync>;
 
 /// Options for [`Store::open`](crate::Store::open).
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Options {{ dir: {dir:?}, member: {member}, .. }}")]
 pub struct Options {
     /// Data directory for log and checkpoints. Created if missing, accessible only to the owner.
     pub dir: PathBuf,
@@ -113,15 +113,6 @@ impl Options {
 
     pub(crate) fn keys(&self) -> EncryptionKeys {
         EncryptionKeys::new(self.key.clone(), self.retired_keys.clone())
-    }
-}
-
-impl fmt::Debug for Options {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Options")
-            .field("dir", &self.dir)
-            .field("member", &self.member)
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,5 @@
 //! The plan that a command prints with `--dry-run`, and its JSON form (docs/reference/plans.md).
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 /// Version of the JSON form. It changes when a field is removed or gets another meaning.
@@ -89,7 +87,8 @@ pub enum Action {
 }
 
 /// Object that a part of a plan is about.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, derive_more::Display)]
+#[display("{kind}/{name}")]
 pub struct Object {
     /// Kind, such as `Deployment`.
     pub kind: String,
@@ -168,12 +167,6 @@ impl Object {
     pub fn with_key(kind: &str, key: &str) -> Self {
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
         Self::new(kind, namespace, name)
-    }
-}
-
-impl fmt::Display for Object {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind, self.name)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Opens the image store, and connects the node agent to the blob store and the builder.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +27,8 @@ const REGISTRIES_FILE: &str = "/etc/orlop/registries.yaml";
 const REGISTRIES_VARIABLE: &str = "ORLOP_REGISTRIES";
 
 /// Blob store and builder of a node.
+#[derive(derive_more::Debug)]
+#[debug("NodeImageServices {{ .. }}")]
 pub(crate) struct NodeImageServices {
     api: Arc<ContainerApi>,
     builder: Arc<Builder>,
@@ -111,11 +112,5 @@ impl Containers for RuntimeContainers {
 
     fn uses_image(&self, id: &str) -> bool {
         self.0.container_with_image(id).is_some()
-    }
-}
-
-impl fmt::Debug for NodeImageServices {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeImageServices").finish_non_exhaustive()
     }
 }

@@ -4,7 +4,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -93,6 +92,8 @@ pub struct LeaderComponents {
 }
 
 /// The cluster's CA, as the issuer of the built-in signers.
+#[derive(derive_more::Debug)]
+#[debug("ClusterIssuer {{ .. }}")]
 struct ClusterIssuer(Arc<CertificateAuthority>);
 
 // === impl ClusterIssuer ===
@@ -106,12 +107,6 @@ impl CertificateIssuer for ClusterIssuer {
     ) -> Result<String, IssueError> {
         let period = (*validity.start()).into()..=(*validity.end()).into();
         self.0.issue_requested(request, usages, period).map_err(|error| IssueError(error.into()))
-    }
-}
-
-impl fmt::Debug for ClusterIssuer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterIssuer").finish_non_exhaustive()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Encryption at rest. Each file has its own cipher, derived from the key that its header names.
 
-use std::fmt;
-
 use bytes::Bytes;
 use rand::RngCore;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
@@ -14,7 +12,8 @@ pub const HEADER_LEN: usize = 64;
 pub const TAG_LEN: usize = 16;
 
 /// Encryption key with the id that file headers refer to.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Key {{ id: {id}, .. }}")]
 pub struct EncryptionKey {
     id: u64,
     material: Zeroizing<[u8; 32]>,
@@ -43,6 +42,8 @@ pub struct FileHeader {
 }
 
 /// Encrypts and decrypts the parts of one file. Each part needs its own number, which is the nonce.
+#[derive(derive_more::Debug)]
+#[debug("Cipher {{ .. }}")]
 pub struct FileCipher {
     key: LessSafeKey,
 }
@@ -114,12 +115,6 @@ impl EncryptionKey {
         let mut derived = Zeroizing::new([0; 32]);
         derived.copy_from_slice(context.sign().as_ref());
         derived
-    }
-}
-
-impl fmt::Debug for EncryptionKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Key").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
@@ -271,12 +266,6 @@ impl FileCipher {
         let len = self.open(number, context, &mut sealed)?;
         sealed.truncate(len);
         Ok(sealed.into())
-    }
-}
-
-impl fmt::Debug for FileCipher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cipher").finish_non_exhaustive()
     }
 }
 

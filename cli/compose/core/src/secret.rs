@@ -1,7 +1,6 @@
 //! Immutable Secrets that are named by a keyed hash of their data.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use api_typed::app::APP_LABEL;
 use base64::Engine as _;
@@ -13,7 +12,8 @@ use serde_json::{Value, json};
 const HASH_BYTES: usize = 8;
 
 /// An immutable Secret of an App. `Debug` does not show its data.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("HashedSecret {{ name: {name:?}, .. }}")]
 pub struct HashedSecret {
     /// Name: a prefix, and the hash.
     pub name: String,
@@ -47,11 +47,5 @@ impl HashedSecret {
             "immutable": true,
             "data": data,
         })
-    }
-}
-
-impl fmt::Debug for HashedSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HashedSecret").field("name", &self.name).finish_non_exhaustive()
     }
 }

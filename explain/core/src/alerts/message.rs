@@ -1,7 +1,5 @@
 //! HTTP requests in the formats of the receivers.
 
-use std::fmt;
-
 use explain_types::ObjectId;
 use explain_types::alerts::config::{Config, Format, Receiver};
 use explain_types::alerts::{NAME, NAMESPACE};
@@ -20,18 +18,13 @@ const TEST_LIFETIME: SignedDuration = SignedDuration::from_mins(5);
 const TEST_REASON: &str = "OrlopTest";
 
 /// HTTP request to a receiver.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Request {{ body: {body:?}, .. }}")]
 pub struct Request {
     /// URL, which can contain credentials.
     pub url: Url,
     /// Content type and body of a POST; `None` for a GET.
     pub body: Option<(&'static str, String)>,
-}
-
-impl fmt::Debug for Request {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Request").field("body", &self.body).finish_non_exhaustive()
-    }
 }
 
 /// Returns the request for some alerts. Only Alertmanager takes more than one.

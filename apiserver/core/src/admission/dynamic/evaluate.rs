@@ -55,7 +55,8 @@ pub(in crate::admission) struct CelBudget {
 }
 
 /// Authorizer for the user of the request.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, derive_more::Debug)]
+#[debug("UserAuthorizer({:?})", call.user.name)]
 struct UserAuthorizer<'a> {
     call: RequestContext<'a>,
 }
@@ -199,12 +200,6 @@ impl CelBudget {
 }
 
 // === impl UserAuthorizer ===
-
-impl std::fmt::Debug for UserAuthorizer<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("UserAuthorizer").field(&self.call.user.name).finish()
-    }
-}
 
 impl AccessChecker for UserAuthorizer<'_> {
     fn decide(&self, account: Option<(&str, &str)>, requested: &AccessAttributes) -> AccessDecision {

@@ -2,7 +2,6 @@
 
 use std::borrow::Borrow;
 use std::cell::OnceCell;
-use std::fmt;
 
 use api_typed::pod::{container_statuses, is_sidecar};
 use api_typed::pod_failure::{self, ContainerFailure};
@@ -30,6 +29,8 @@ pub struct Subject<'a> {
 }
 
 /// Container with its status. It is displayed as `container main` or `init container setup`.
+#[derive(derive_more::Display)]
+#[display("{}container {}", if self.is_init { "init " } else { "" }, spec.name)]
 pub struct PodContainer<'a> {
     /// Its pod.
     pub subject: &'a Subject<'a>,
@@ -238,12 +239,6 @@ impl<'a> PodContainer<'a> {
         let spec = self.spec;
         let words = self.words().into_iter();
         words.chain(spec.env.iter().flatten().filter_map(|variable| variable.value.as_deref())).collect()
-    }
-}
-
-impl fmt::Display for PodContainer<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}container {}", if self.is_init { "init " } else { "" }, self.spec.name)
     }
 }
 
