@@ -15,7 +15,7 @@ use std::io::{Cursor, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use backup_core::catalog::{self, Wanted};
 use backup_core::manifest::{Manifest, VolumeBackup};
 use bytes::Bytes;
@@ -184,9 +184,7 @@ impl Repository {
                 target.require_writable()?;
             }
             let backend = location.open(credentials)?;
-            if mode != Mode::Create && !is_initialized(&backend)? {
-                bail!("it does not exist");
-            }
+            ensure!(mode == Mode::Create || is_initialized(&backend)?, "it does not exist");
             match mode {
                 Mode::ReadUnlocked => {}
                 Mode::Read if *is_read_only => {}

@@ -7,7 +7,7 @@ mod tracker;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use api_typed::app::App;
 use kubectl::error::Error;
 use kubectl::report;
@@ -125,9 +125,7 @@ async fn conclude(
         )),
         Stage::Succeeded(number, warning) => {
             warning.iter().for_each(|warning| report!("warning: {warning}"));
-            if !are_reachable {
-                bail!("app/{name}: revision {number} has succeeded, {unanswered}");
-            }
+            ensure!(are_reachable, "app/{name}: revision {number} has succeeded, {unanswered}");
             print_result(&format!("app/{name}: revision {number} has succeeded"));
         }
         Stage::Observing(number) => bail!("app/{name}: revision {number} is ready, {unanswered}"),

@@ -4,7 +4,7 @@ pub mod dockerfile;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use api_typed::app::ObjectId;
 use compose_core::object_name;
 use compose_model::{MAX_FILE_SIZE, Options};
@@ -163,12 +163,11 @@ impl Selection<'_> {
         }
 
         ensure!(named.is_empty(), "-f names no manifests");
-        if !has_dockerfile {
-            bail!(
-                "{} has no compose.yaml, manifests or Dockerfile; name another directory, or files with -f",
-                directory.display()
-            );
-        }
+        ensure!(
+            has_dockerfile,
+            "{} has no compose.yaml, manifests or Dockerfile; name another directory, or files with -f",
+            directory.display()
+        );
         let origin = Origin::new(Kind::Dockerfile, &directory, &[], &options);
         let content = Content::Dockerfile(Box::new(options));
         Ok(Source { namespace: name.clone(), name, content, directory: origin.directory.clone(), origin })

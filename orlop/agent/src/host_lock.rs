@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use config::lock_file;
 
 const DIRECTORY: &str = "/run/orlop";
@@ -28,11 +28,10 @@ pub async fn take() -> Result<File> {
         if let Some(lock) = try_take()? {
             return Ok(lock);
         }
-        if started.elapsed() > TIMEOUT {
-            bail!(
-                "another agent is running on this host, which can only be one node; stop that agent. `orlop server` runs one unless it is started with --disable-agent"
-            );
-        }
+        ensure!(
+            started.elapsed() <= TIMEOUT,
+            "another agent is running on this host, which can only be one node; stop that agent. `orlop server` runs one unless it is started with --disable-agent"
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use image::{ImageRecord, ImageStore, ImageStoreConfig};
 
@@ -118,12 +118,11 @@ fn stores(data_dir: &Path) -> Result<Vec<Arc<ImageStore>>> {
             stores.push(open(layout.images(), name)?);
         }
     }
-    if stores.is_empty() {
-        bail!(
-            "no node with containers in {}; set --data-dir to the cluster's data directory",
-            layout.root().display()
-        );
-    }
+    ensure!(
+        !stores.is_empty(),
+        "no node with containers in {}; set --data-dir to the cluster's data directory",
+        layout.root().display()
+    );
     Ok(stores)
 }
 

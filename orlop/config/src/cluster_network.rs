@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use api_admin::restored_cluster::{RestoreMode, RestoredCluster};
 use cidr_core::{IpFamily, IpNet, nth, overlap};
 use serde::{Deserialize, Serialize};
@@ -105,9 +105,7 @@ impl ClusterNetwork {
         }
         self.validate_pod_cidrs()?;
         for (pods, services) in pods.into_iter().zip(services) {
-            if overlap(pods, services) {
-                bail!("pod CIDR {pods} and service CIDR {services} overlap");
-            }
+            ensure!(!overlap(pods, services), "pod CIDR {pods} and service CIDR {services} overlap");
         }
         Ok(())
     }
@@ -119,9 +117,10 @@ impl ClusterNetwork {
     pub fn validate_pod_cidrs(&self) -> Result<()> {
         for pods in self.pod_cidrs()? {
             let prefix = node_prefix(IpFamily::of(pods));
-            if pods.prefix_len() > prefix {
-                bail!("pod CIDR {pods} is too small: each node gets a /{prefix} of it");
-            }
+            ensure!(
+                pods.prefix_len() <= prefix,
+                "pod CIDR {pods} is too small: each node gets a /{prefix} of it"
+            );
         }
         Ok(())
     }
@@ -236,9 +235,7 @@ pub fn parse_cidrs(list: &str) -> Result<Vec<IpNet>> {
 /// Checks that a CIDR has at least 256 addresses.
 fn check_size(name: &str, cidr: IpNet) -> Result<()> {
     let longest = cidr.max_prefix_len() - 8;
-    if cidr.prefix_len() > longest {
-        bail!("{name} CIDR {cidr} is too small: use a /{longest} or larger");
-    }
+    ensure!(cidr.prefix_len() <= longest, "{name} CIDR {cidr} is too small: use a /{longest} or larger");
     Ok(())
 }
 

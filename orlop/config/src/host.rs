@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use cidr_core::IpFamily;
 use futures::future::BoxFuture;
 
@@ -44,9 +44,7 @@ fn check_server(text: &str) -> Result<()> {
         |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
     let has_name =
         text.rsplit_once(':').is_some_and(|(host, port)| is_name(host) && port.parse::<u16>().is_ok());
-    if !has_name && text.parse::<SocketAddr>().is_err() {
-        bail!("expected HOST:PORT, such as 10.0.0.1:6443");
-    }
+    ensure!(has_name || text.parse::<SocketAddr>().is_ok(), "expected HOST:PORT, such as 10.0.0.1:6443");
     Ok(())
 }
 
@@ -54,9 +52,7 @@ fn check_server(text: &str) -> Result<()> {
 pub fn hostname() -> Result<String> {
     let name = nix::unistd::gethostname().context("reading the host name")?;
     let name = name.into_string().unwrap_or_default().to_lowercase();
-    if name.is_empty() {
-        bail!("this host has no host name; set a name with --name or --node-name");
-    }
+    ensure!(!name.is_empty(), "this host has no host name; set a name with --name or --node-name");
     Ok(name)
 }
 

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use rustix::fs::{FlockOperation, flock};
 
 /// Interval between attempts to take a lock that another process holds.
@@ -29,9 +29,7 @@ pub fn take(path: &Path) -> Result<Option<File>> {
 pub fn wait(path: &Path, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     while take(path)?.is_none() {
-        if Instant::now() > deadline {
-            bail!("{} is locked by another process; stop it first", path.display());
-        }
+        ensure!(Instant::now() <= deadline, "{} is locked by another process; stop it first", path.display());
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args as _, Command, FromArgMatches as _};
 use futures::future::LocalBoxFuture;
 
@@ -60,9 +60,7 @@ async fn run_demo() -> Result<bool> {
         })
         .await;
     let succeeded = report.finish();
-    if interrupted {
-        bail!("interrupted");
-    }
+    ensure!(!interrupted, "interrupted");
     println!("next: `orlop up` starts a cluster that stays, and `orlop ui` opens its web page");
     Ok(succeeded)
 }
@@ -122,9 +120,7 @@ impl HostSnapshot {
         if let Some(route) = now.routes.lines().find(|route| route.starts_with(&format!("{bridge}\t"))) {
             bail!("leftover route: {route}");
         }
-        if proxy::masquerade::is_installed(bridge)? {
-            bail!("leftover nftables table for {bridge}");
-        }
+        ensure!(!proxy::masquerade::is_installed(bridge)?, "leftover nftables table for {bridge}");
         if Path::new("/run/orlop").join(&cluster).exists() {
             bail!("leftover network namespace in /run/orlop/{cluster}");
         }
@@ -161,9 +157,7 @@ fn check_no_cgroup(root: &Path, cluster: &str) -> Result<()> {
     let hierarchies = std::fs::read_dir(root)?.flatten().map(|entry| entry.path());
     for hierarchy in hierarchies.chain([root.to_owned()]) {
         let path = hierarchy.join("orlop").join(cluster);
-        if path.exists() {
-            bail!("leftover cgroup {}", path.display());
-        }
+        ensure!(!path.exists(), "leftover cgroup {}", path.display());
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use client::core::reflector::CacheChange;
 use client::{Client, InformerFactory, ListScope};
@@ -158,9 +158,7 @@ async fn run_cluster(arguments: UpArgs) -> Result<()> {
     }
 
     stop(cluster, &mut signals).await?;
-    if failed {
-        bail!("a control plane component exited unexpectedly; see the log");
-    }
+    ensure!(!failed, "a control plane component exited unexpectedly; see the log");
     Ok(())
 }
 
@@ -357,11 +355,10 @@ fn check_server_count(layout: &DataDir, subprocesses: usize) -> Result<()> {
             "the cluster in {root} has one server; start it without --servers, or choose another directory with --data-dir"
         );
     }
-    if existing > subprocesses {
-        bail!(
-            "the cluster in {root} has {existing} servers; start it with --servers {existing}, or choose another directory with --data-dir"
-        );
-    }
+    ensure!(
+        existing <= subprocesses,
+        "the cluster in {root} has {existing} servers; start it with --servers {existing}, or choose another directory with --data-dir"
+    );
 
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use api::flag_duration::parse_duration;
 use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority, kubeconfig};
 use clap::Args;
@@ -40,12 +40,11 @@ pub fn run(arguments: &KubeconfigArgs) -> RunningCommand<'_> {
 
 fn create(arguments: &KubeconfigArgs) -> Result<()> {
     let layout = DataDir::new(&arguments.data_dir);
-    if arguments.client_name.is_empty() {
-        bail!("--client-name must not be empty");
-    }
-    if arguments.validity_period > ADMIN_LIFETIME {
-        bail!("--validity-period must not be longer than a year (8760h)");
-    }
+    ensure!(!arguments.client_name.is_empty(), "--client-name must not be empty");
+    ensure!(
+        arguments.validity_period <= ADMIN_LIFETIME,
+        "--validity-period must not be longer than a year (8760h)"
+    );
     if !layout.pki().join("ca.crt").exists() {
         bail!("no cluster CA in {}; set --data-dir to the server's data directory", layout.pki().display());
     }

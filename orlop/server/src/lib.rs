@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 
 use agent::server_agent::{HostNode, ServerAgent, parent_exit};
 use agent::{NodeArgs, OwnServer};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use apiserver::node_names::server_node_user;
 use apiserver::pki::CertificateAuthority;
 use clap::Args;
@@ -385,18 +385,16 @@ async fn load_or_join(arguments: &mut ServerArgs, layout: &DataDir) -> Result<Se
         }
         return Ok(file);
     }
-    if layout.restore_marker().exists() {
-        bail!(
-            "the restore into {} was interrupted; run `orlop backup restore` again",
-            layout.root().display()
-        );
-    }
-    if layout.holds_store()? {
-        bail!(
-            "{} contains data of a server, but server.json is missing; restore that file, or choose another directory with --data-dir",
-            layout.root().display()
-        );
-    }
+    ensure!(
+        !layout.restore_marker().exists(),
+        "the restore into {} was interrupted; run `orlop backup restore` again",
+        layout.root().display()
+    );
+    ensure!(
+        !layout.holds_store()?,
+        "{} contains data of a server, but server.json is missing; restore that file, or choose another directory with --data-dir",
+        layout.root().display()
+    );
     let name = match &arguments.name {
         Some(name) => name.clone(),
         None => hostname()?,

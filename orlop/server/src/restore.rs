@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use admin::backup::BackupContents;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use api_admin::restored_cluster::RestoreMode;
 use apiserver::keys::{KeyRotation, Keyring};
 use apiserver::pki::{self, CertificateAuthority};
@@ -122,12 +122,11 @@ pub fn force_new_cluster(data_dir: &Path) -> Result<Recovered> {
     let Some(_lock) = lock_file::take(&layout.lock())? else {
         bail!("the server in {} is still running; stop it first", data_dir.display());
     };
-    if !CertificateAuthority::is_complete(&layout.pki()) {
-        bail!(
-            "the keys in {} are missing, and the data cannot be read without them. Put the directory back, or restore a backup into an empty data directory",
-            layout.pki().display()
-        );
-    }
+    ensure!(
+        CertificateAuthority::is_complete(&layout.pki()),
+        "the keys in {} are missing, and the data cannot be read without them. Put the directory back, or restore a backup into an empty data directory",
+        layout.pki().display()
+    );
     let ca = CertificateAuthority::load_or_create(&layout.pki())?;
     let keys = store_keys(&ca)?;
     let state = store::offline::read_data_dir(&layout.store(), &keys)?;

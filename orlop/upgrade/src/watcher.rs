@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Child;
@@ -167,9 +167,7 @@ impl Watched {
         let deadline = tokio::time::Instant::now() + TRIAL_TIMEOUT;
         loop {
             if let Ok(status) = tokio::time::timeout(POLL_INTERVAL, self.exit()).await {
-                if self.is_stopping {
-                    bail!("the service was stopped during the trial");
-                }
+                ensure!(!self.is_stopping, "the service was stopped during the trial");
                 bail!("the new binary has exited ({}); see the log of the host", status?);
             }
             match unhealthy() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use api::component::revision::{DEPLOYMENT_REVISION, POD_TEMPLATE_HASH};
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::is_ready;
@@ -51,9 +51,7 @@ async fn spread_over_nodes(demo: &DemoCluster) -> Result<String> {
     demo.wait_for_web_pods(3).await?;
 
     let nodes: BTreeSet<String> = demo.pods_of("web").values().map(|pod| node_of(pod).to_owned()).collect();
-    if nodes.len() != 3 {
-        bail!("3 pods on {} nodes: {nodes:?}", nodes.len());
-    }
+    ensure!(nodes.len() == 3, "3 pods on {} nodes: {nodes:?}", nodes.len());
     Ok(format!("3 pods Running on {}", nodes.into_iter().collect::<Vec<_>>().join(", ")))
 }
 
@@ -107,9 +105,7 @@ async fn rolling_update(demo: &DemoCluster) -> Result<String> {
     let v1 = responses_of("v1");
     let v2 = responses_of("v2");
 
-    if stats.failed() > 0 || v1 == 0 || v2 == 0 {
-        bail!("{}; {v1} by v1, {v2} by v2", stats.summary());
-    }
+    ensure!(stats.failed() == 0 && v1 != 0 && v2 != 0, "{}; {v1} by v1, {v2} by v2", stats.summary());
     Ok(format!("{}; {v1} by v1, then {v2} by v2", stats.summary()))
 }
 
@@ -128,17 +124,13 @@ async fn broken_release(demo: &DemoCluster) -> Result<String> {
     .await?;
 
     let ready = demo.pods_of("web").values().filter(|pod| is_ready(pod)).count();
-    if ready < 3 {
-        bail!("only {ready} of 3 pods are ready while the rollout is stalled");
-    }
+    ensure!(ready >= 3, "only {ready} of 3 pods are ready while the rollout is stalled");
 
     undo_rollout(demo).await?;
     demo.wait_for_web_pods(3).await?;
 
     let stats = load.finish().await?;
-    if stats.failed() > 0 {
-        bail!("{}", stats.summary());
-    }
+    ensure!(stats.failed() == 0, "{}", stats.summary());
     Ok(format!("ProgressDeadlineExceeded, then rolled back; {}", stats.summary()))
 }
 
@@ -264,9 +256,7 @@ async fn daemon_set(demo: &DemoCluster) -> Result<String> {
 
     let nodes: BTreeSet<String> =
         demo.pods_of("node-watch").values().map(|pod| node_of(pod).to_owned()).collect();
-    if nodes.len() != 3 {
-        bail!("DaemonSet pods run on {nodes:?}, not on all 3 nodes");
-    }
+    ensure!(nodes.len() == 3, "DaemonSet pods run on {nodes:?}, not on all 3 nodes");
     Ok("one ready pod on each of 3 nodes".to_owned())
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use apiserver::pki::CertificateAuthority;
 use client::clock::WALL_CLOCK_INTERVAL;
 use hostfile::{Access, Durability};
@@ -59,9 +59,7 @@ struct AgentProcess {
 impl AgentProcess {
     fn signal(&self, signal: Signal) -> Result<()> {
         let pid = i32::try_from(self.pid.load(Ordering::Acquire)).unwrap_or(0);
-        if pid == 0 {
-            bail!("the agent of {} is not running", self.node.name);
-        }
+        ensure!(pid != 0, "the agent of {} is not running", self.node.name);
         kill(Pid::from_raw(pid), signal)
             .with_context(|| format!("sending {signal} to the agent of {}", self.node.name))
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin_client::{JoinToken, SERVER_NAME};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use apiserver::pki::CertificateAuthority;
 use client::Client;
 use network::local_network::NodeNetns;
@@ -174,13 +174,9 @@ impl ServerProcess {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), created).await.is_err() {
-            bail!(
-                "server {} did not start within {} s",
-                self.name,
-                timeouts::scaled(READY_TIMEOUT).as_secs()
-            );
-        }
+        let timeout = timeouts::scaled(READY_TIMEOUT);
+        let has_started = tokio::time::timeout(timeout, created).await.is_ok();
+        ensure!(has_started, "server {} did not start within {} s", self.name, timeout.as_secs());
         Ok(CertificateAuthority::load_or_create(pki)?)
     }
 
