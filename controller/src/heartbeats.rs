@@ -34,8 +34,5 @@ pub(crate) async fn poll(workers: Arc<Workers>, client: Client, stop: Cancellati
             workers.update_cache(|cache| cache.observe_heartbeats(&poll, clock::monotonic_now()));
         }
     };
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = polling => {}
-    }
+    stop.run_until_cancelled(polling).await;
 }

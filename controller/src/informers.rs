@@ -136,10 +136,7 @@ fn spawn_informer(
         let changes = informer.subscribe();
         // Drop the informer: the stream of changes ends when no informer is left.
         drop(informer);
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = process_changes(&workers, changes, &source, &pending) => {}
-        }
+        stop.run_until_cancelled(process_changes(&workers, changes, &source, &pending)).await;
     });
 }
 

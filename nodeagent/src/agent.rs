@@ -126,10 +126,7 @@ async fn run_kubelet(
             _ => std::future::pending().await,
         }
     };
-    tokio::select! {
-        () = stop_pods => {}
-        () = shutdown.cancelled() => {}
-    }
+    shutdown.run_until_cancelled(stop_pods).await;
     // This comes first: the last cut may have to freeze a volume.
     stop_replication.cancel();
     // An error is a panic, which has been logged.

@@ -457,10 +457,7 @@ impl NodeProcess {
                 self.runtime.kill_unresponsive_containers();
             }
             self.stop_pods.send_replace(Some(reason));
-            tokio::select! {
-                () = self.pods_stopped.cancelled() => {}
-                () = requests.kill() => {}
-            }
+            self.pods_stopped.run_until_cancelled(requests.kill()).await;
         }
         if let Some(cache) = &self.disk_cache {
             disk_cache::flush(cache).await;

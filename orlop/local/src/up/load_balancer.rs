@@ -26,11 +26,7 @@ pub async fn serve(listener: TcpListener, servers: Vec<SocketAddr>, stopping: Ca
     let servers = Arc::new(servers);
     let current = Arc::new(AtomicUsize::new(0));
     let mut connections = JoinSet::new();
-    loop {
-        let accepted = tokio::select! {
-            () = stopping.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
+    while let Some(accepted) = stopping.run_until_cancelled(listener.accept()).await {
         while connections.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) => {

@@ -286,10 +286,7 @@ impl AgentCommand {
                 }
                 Err(error) => warn!(%file, "cannot start agent, will retry: {error:#}"),
             }
-            tokio::select! {
-                () = tokio::time::sleep(RESTART_DELAY) => {}
-                () = stopping.cancelled() => {}
-            }
+            stopping.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;
         }
     }
 

@@ -203,11 +203,7 @@ impl ServerProcess {
 
 /// Reloads the keys from the files of the first server.
 async fn reload_keys(ca: Arc<CertificateAuthority>, stopping: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(KEYS_POLL_INTERVAL) => {}
-            () = stopping.cancelled() => return,
-        }
+    while stopping.run_until_cancelled(tokio::time::sleep(KEYS_POLL_INTERVAL)).await.is_some() {
         if let Err(error) = ca.reload() {
             warn!(error = &error as &dyn std::error::Error, "cannot read the keys of the cluster");
         }
@@ -233,10 +229,7 @@ async fn supervise(
             }
             Err(error) => warn!("{error:#}"),
         }
-        tokio::select! {
-            () = tokio::time::sleep(RESTART_DELAY) => {}
-            () = stopping.cancelled() => {}
-        }
+        stopping.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;
     }
 }
 
