@@ -77,13 +77,7 @@ impl KubeletDir {
         }
         if !hostfs::mounts::is_mount_point(&self.path.canonicalize()?)? {
             fs::write(self.state_dir.join(BOUND_FILE), "")?;
-            mount(
-                Some(&self.path),
-                &self.path,
-                None::<&str>,
-                MsFlags::MS_BIND | MsFlags::MS_REC,
-                None::<&str>,
-            )?;
+            rustix::mount::mount_bind_recursive(&self.path, &self.path)?;
         }
         Ok(mount(None::<&str>, &self.path, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>)?)
     }

@@ -176,12 +176,7 @@ impl Response {
 
 /// Returns a `Warning` header, if the text is valid in a header.
 pub(crate) fn warning(text: &str) -> Option<(HeaderName, HeaderValue)> {
-    let quoted: String = text
-        .chars()
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect::<String>()
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"");
+    let quoted = text.replace(char::is_control, " ").replace('\\', "\\\\").replace('"', "\\\"");
     HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes())
         .ok()
         .map(|value| (http::header::WARNING, value))

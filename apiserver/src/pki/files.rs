@@ -45,10 +45,8 @@ pub(super) fn load_or_create_secret(path: &Path) -> Result<Zeroizing<[u8; 32]>, 
 
 /// Returns a file's content as a secret of 32 bytes.
 pub(super) fn parse_secret(path: &Path, bytes: &[u8]) -> Result<Zeroizing<[u8; 32]>, PkiError> {
-    match <[u8; 32]>::try_from(bytes) {
-        Ok(key) => Ok(Zeroizing::new(key)),
-        Err(_) => Err(damaged(path, format!("{} bytes instead of 32", bytes.len()))),
-    }
+    let key = <[u8; 32]>::try_from(bytes).map(Zeroizing::new);
+    key.map_err(|_| damaged(path, format!("{} bytes instead of 32", bytes.len())))
 }
 
 /// Returns the first certificate in the PEM content of `path`.

@@ -105,8 +105,7 @@ async fn find_service(session: &CliSession, word: &str) -> Result<Option<Value>>
 }
 
 /// Listens on all addresses. With port 0, all listeners use the port that the first one gets.
-async fn listeners(addresses: &[String], port: u16) -> Result<Vec<TcpListener>> {
-    let mut port = port;
+async fn listeners(addresses: &[String], mut port: u16) -> Result<Vec<TcpListener>> {
     let mut out = Vec::new();
     for address in addresses {
         let ips: Vec<IpAddr> = match (address.as_str(), address.parse()) {

@@ -223,10 +223,8 @@ impl EmbeddedRuntime {
 
         for record in containers {
             let id = record.id.clone();
-            let phase = match self.paths.phase(&id, &self.boot_id) {
-                Some(phase) => phase,
-                None => self.handle_lost_shim(&record),
-            };
+            let phase =
+                self.paths.phase(&id, &self.boot_id).unwrap_or_else(|| self.handle_lost_shim(&record));
             self.remove_task_file(&id, &phase);
             let running = matches!(phase, ContainerPhase::Running { .. });
             self.lock().containers.insert(id.clone(), ContainerEntry { record, phase });

@@ -56,10 +56,7 @@ async fn run_proxy(arguments: ProxyArgs) -> Result<()> {
         networks.set_service_cidr(services).context("--service-cidr")?;
     }
     networks.validate()?;
-    let name = match &arguments.node_name {
-        Some(name) => name.clone(),
-        None => host::hostname()?,
-    };
+    let name = arguments.node_name.clone().map_or_else(host::hostname, Ok)?;
     let client = connect(&arguments.kubeconfig).await?.with_user_agent("kube-proxy");
     tokio::spawn(client.clone().monitor_servers());
     let stopping = CancellationToken::new();

@@ -49,10 +49,7 @@ fn create(arguments: &KubeconfigArgs) -> Result<()> {
         bail!("no cluster CA in {}; set --data-dir to the server's data directory", layout.pki().display());
     }
     let ca = CertificateAuthority::load_or_create(&layout.pki())?;
-    let server = match &arguments.server {
-        Some(server) => server.clone(),
-        None => admin_server_url(&layout)?,
-    };
+    let server = arguments.server.clone().map_or_else(|| admin_server_url(&layout), Ok)?;
     let certificate =
         ca.issue_client(&arguments.client_name, arguments.org.as_deref(), arguments.validity_period)?;
     let text = kubeconfig::render(&arguments.client_name, &server, &ca.ca_pem(), &certificate);

@@ -395,10 +395,7 @@ async fn load_or_join(arguments: &mut ServerArgs, layout: &DataDir) -> Result<Se
         "{} contains data of a server, but server.json is missing; restore that file, or choose another directory with --data-dir",
         layout.root().display()
     );
-    let name = match &arguments.name {
-        Some(name) => name.clone(),
-        None => hostname()?,
-    };
+    let name = arguments.name.clone().map_or_else(hostname, Ok)?;
     let file = match join_target(arguments)? {
         Some((servers, token)) => {
             let (file, answered) = join(arguments, layout, name, servers, token).await?;

@@ -99,10 +99,8 @@ pub(crate) fn document(request: &ParsedRequest, warnings: &mut Vec<String>) -> R
 
 /// Decodes a protobuf body.
 fn protobuf(bytes: &[u8]) -> Result<Value, ApiError> {
-    match api::protobuf::decode_object(bytes) {
-        Ok(document) => Ok(document.value),
-        Err(error) => Err(errors::bad_request(&error.to_string())),
-    }
+    let document = api::protobuf::decode_object(bytes);
+    document.map(|document| document.value).map_err(|error| errors::bad_request(&error.to_string()))
 }
 
 /// Rejects a document that is nested more deeply than JSON bodies may be.

@@ -66,14 +66,13 @@ struct Change {
 
 /// Runs `diff`.
 pub async fn run(arguments: &DiffArgs) -> Result<()> {
-    match compare(arguments).await {
-        Err(Error::Exit(status)) => Err(Error::Exit(status)),
-        Err(error) => {
+    compare(arguments).await.map_err(|error| match error {
+        Error::Exit(_) => error,
+        _ => {
             error.print();
-            Err(Error::Exit(FAILED))
+            Error::Exit(FAILED)
         }
-        Ok(()) => Ok(()),
-    }
+    })
 }
 
 async fn compare(arguments: &DiffArgs) -> Result<()> {

@@ -216,11 +216,7 @@ fn can_be_plain(text: &str) -> bool {
     while let Some(c) = rest.next() {
         let blank_follows = rest.peek().is_none_or(|next| *next == ' ');
         let needs_quotes = match (before, c) {
-            (
-                None,
-                ',' | '[' | ']' | '{' | '}' | '#' | '&' | '*' | '!' | '|' | '>' | '\'' | '"' | '%' | '@'
-                | '`',
-            ) => true,
+            (None, _) if ",[]{}#&*!|>'\"%@`".contains(c) => true,
             (None, '-' | '?' | ':') | (Some(_), ':') => blank_follows,
             (Some(' '), '#') => true,
             _ => false,

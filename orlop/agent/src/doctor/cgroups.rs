@@ -18,10 +18,8 @@ use super::{Problem, in_new_namespaces};
 pub fn check(host: HostKind) -> (Result<String, Problem>, Result<String, Problem>) {
     match run_limited_process(host) {
         Ok((found, report)) => {
-            let processes = match report.seccomp.and(report.pid_namespace) {
-                Ok(()) => Ok(found),
-                Err(error) => Err(Problem::new(error, host.fix_privileges())),
-            };
+            let processes = report.seccomp.and(report.pid_namespace).map(|()| found);
+            let processes = processes.map_err(|error| Problem::new(error, host.fix_privileges()));
             let users = report.user_namespace.map(|()| "available".to_owned());
             (processes, users.map_err(|error| Problem::new(error, host.fix_user_namespaces())))
         }

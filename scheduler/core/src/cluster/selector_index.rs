@@ -1,7 +1,7 @@
 //! Index that finds the selectors which may match a pod, without checking all selectors.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use crate::pod::PodInfo;
 use crate::selector::PodSelector;
@@ -49,9 +49,7 @@ impl<Id: Ord> SelectorIndex<Id> {
 }
 
 fn hash(namespace: &str, key: &str, value: &str) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (namespace, key, value).hash(&mut hasher);
-    hasher.finish()
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((namespace, key, value))
 }
 
 #[cfg(test)]

@@ -210,10 +210,8 @@ impl DeviceCache {
         let mut inventory =
             self.inventory.take().unwrap_or_else(|| Inventory::new(&self.slices, &self.taint_rules));
         let mut matcher = Matcher::new(std::mem::take(&mut inventory.selected));
-        let result = match Allocator::new(self, &inventory, pod, extended) {
-            Ok(mut allocator) => run(&mut allocator, &mut matcher),
-            Err(reason) => Err(reason),
-        };
+        let allocator = Allocator::new(self, &inventory, pod, extended);
+        let result = allocator.and_then(|mut allocator| run(&mut allocator, &mut matcher));
         inventory.selected = matcher.into_results();
         self.inventory = Some(inventory);
         result

@@ -8,7 +8,7 @@
 
 mod selection;
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use api_typed::devices::pod_device_claims;
@@ -353,9 +353,7 @@ pub fn resource_claim_reference(namespace: &str, name: &str) -> Key {
 
 /// Different labels can have the same hash.
 fn label_hash(name: &str, value: &str) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (name, value).hash(&mut hasher);
-    hasher.finish()
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((name, value))
 }
 
 #[cfg(test)]
