@@ -8,6 +8,7 @@ use explain_core::observation::{
     ObservationRequest, Observations, TIMED_LOG_LINES,
 };
 use futures::future::BoxFuture;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::source::Source;
@@ -69,28 +70,23 @@ async fn observe(round: &Round<'_>, request: &ObservationRequest) -> Result<Obse
                 container: container.clone(),
                 restarts: *restarts,
             };
-            let json = round.ask(&pod.node, NodeQuery::KeptLog(run)).await?;
-            serde_json::from_slice(&json).map(Observation::KeptLog).map_err(invalid)
+            round.ask(&pod.node, NodeQuery::KeptLog(run)).await.map(Observation::KeptLog)
         }
         ObservationRequest::Sockets(pod) => {
-            let json = round.ask(&pod.node, NodeQuery::Sockets(pod.uid.clone())).await?;
-            serde_json::from_slice(&json).map(Observation::Sockets).map_err(invalid)
+            round.ask(&pod.node, NodeQuery::Sockets(pod.uid.clone())).await.map(Observation::Sockets)
         }
-        ObservationRequest::FailedLookups(pod) => {
-            let json = round.ask(&pod.node, NodeQuery::FailedLookups(pod.uid.clone())).await?;
-            serde_json::from_slice(&json).map(Observation::FailedLookups).map_err(invalid)
-        }
+        ObservationRequest::FailedLookups(pod) => round
+            .ask(&pod.node, NodeQuery::FailedLookups(pod.uid.clone()))
+            .await
+            .map(Observation::FailedLookups),
         ObservationRequest::PolicyDrops(pod) => {
-            let json = round.ask(&pod.node, NodeQuery::PolicyDrops(pod.uid.clone())).await?;
-            serde_json::from_slice(&json).map(Observation::PolicyDrops).map_err(invalid)
+            round.ask(&pod.node, NodeQuery::PolicyDrops(pod.uid.clone())).await.map(Observation::PolicyDrops)
         }
         ObservationRequest::Usage(pod) => {
-            let json = round.ask(&pod.node, NodeQuery::Usage(pod.uid.clone())).await?;
-            serde_json::from_slice(&json).map(Observation::Usage).map_err(invalid)
+            round.ask(&pod.node, NodeQuery::Usage(pod.uid.clone())).await.map(Observation::Usage)
         }
         ObservationRequest::Storage(node) => {
-            let json = round.ask(node, NodeQuery::Storage).await?;
-            serde_json::from_slice(&json).map(Observation::Storage).map_err(invalid)
+            round.ask(node, NodeQuery::Storage).await.map(Observation::Storage)
         }
         ObservationRequest::GatewayErrors => Ok(gateway_errors(round).await),
         ObservationRequest::DeniedRequests { namespace, service_account } => {
@@ -150,8 +146,8 @@ async fn gateway_errors(round: &Round<'_>) -> Observation {
 
 async fn gateway_failures(round: &Round<'_>, node: &str) -> Result<Failures, Unavailable> {
     let query = serde_json::json!(GatewayQuery { failures: true, ..GatewayQuery::default() });
-    let json = round.ask(node, NodeQuery::RouteErrors(query.to_string())).await?;
-    serde_json::from_slice::<GatewayReport>(&json).map(|report| report.failures).map_err(invalid)
+    let report: GatewayReport = round.ask(node, NodeQuery::RouteErrors(query.to_string())).await?;
+    Ok(report.failures)
 }
 
 fn invalid(error: serde_json::Error) -> Unavailable {
@@ -161,8 +157,8 @@ fn invalid(error: serde_json::Error) -> Unavailable {
 // === impl Round ===
 
 impl Round<'_> {
-    async fn ask(&self, node: &str, query: NodeQuery) -> Result<Vec<u8>, Unavailable> {
-        self.wait(self.source.ask_node(node, query)).await
+    async fn ask<T: DeserializeOwned>(&self, node: &str, query: NodeQuery) -> Result<T, Unavailable> {
+        serde_json::from_slice(&self.wait(self.source.ask_node(node, query)).await?).map_err(invalid)
     }
 
     async fn wait(

@@ -18,6 +18,7 @@ use super::printers::{name_of, print_line};
 use super::resource_builder::{DryRun, ResourceInfo};
 use super::three_way_merge::{self, MergeInput};
 use crate::help::examples;
+use crate::printers::remove_fields;
 
 pub mod diff;
 mod last_applied;
@@ -332,13 +333,9 @@ fn annotations_of(value: &mut Value) -> Option<&mut serde_json::Map<String, Valu
 
 /// Removes the status, and the metadata that the server sets.
 pub fn without_server_fields(object: &mut Value) {
-    let Value::Object(fields) = object else { return };
-    fields.remove("status");
-    if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
-        for name in ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields"] {
-            metadata.remove(name);
-        }
-    }
+    let metadata = ["uid", "resourceVersion", "generation", "creationTimestamp", "managedFields"];
+    remove_fields(object, "", &["status"]);
+    remove_fields(object, "/metadata", &metadata);
 }
 
 /// Returns the last applied configuration, which is empty without the annotation.

@@ -157,8 +157,13 @@ pub fn without_managed_fields(value: &mut Value) {
     if let Some(Value::Array(items)) = value.get_mut("items") {
         items.iter_mut().for_each(without_managed_fields);
     }
-    if let Some(Value::Object(metadata)) = value.get_mut("metadata") {
-        metadata.remove("managedFields");
+    remove_fields(value, "/metadata", &["managedFields"]);
+}
+
+/// Removes fields from the part of an object at a JSON pointer, if that is a map.
+pub fn remove_fields(object: &mut Value, pointer: &str, names: &[&str]) {
+    if let Some(Value::Object(fields)) = object.pointer_mut(pointer) {
+        fields.retain(|name, _| !names.contains(&name.as_str()));
     }
 }
 
@@ -219,18 +224,20 @@ pub fn in_columns(columns: &[(String, Template)], value: &Value, headers: bool) 
 
 /// Formats a value like kubectl, which prints maps and lists in Go's format.
 fn column_text(value: &Value) -> String {
+    go_format(value, |scalar| if scalar.is_null() { "<none>".to_owned() } else { json_path::text_of(scalar) })
+}
+
+/// Formats maps and lists like Go's `%v`, and all other values with `scalar`.
+pub(crate) fn go_format(value: &Value, scalar: fn(&Value) -> String) -> String {
+    let item = |item| go_format(item, scalar);
     match value {
-        Value::Null => "<none>".to_owned(),
-        Value::Array(items) => {
-            let parts: Vec<String> = items.iter().map(column_text).collect();
-            format!("[{}]", parts.join(" "))
-        }
+        Value::Array(items) => format!("[{}]", items.iter().map(item).collect::<Vec<_>>().join(" ")),
         Value::Object(map) => {
-            let parts: Vec<String> =
-                map.iter().map(|(key, value)| format!("{key}:{}", column_text(value))).collect();
-            format!("map[{}]", parts.join(" "))
+            let entries: Vec<String> =
+                map.iter().map(|(key, value)| format!("{key}:{}", item(value))).collect();
+            format!("map[{}]", entries.join(" "))
         }
-        scalar => json_path::text_of(scalar),
+        other => scalar(other),
     }
 }
 

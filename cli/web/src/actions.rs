@@ -123,10 +123,7 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     let command = with_flags(&command, &session.flags);
     let evicted = drain.as_ref().map(|drain| &drain.pods);
     let preview = json!({"command": command, "risks": risks, "plan": plan, "objects": objects, "evicted": evicted, "summary": summary});
-    stream.output.send(&json!({"preview": preview})).await;
-    if stream.input.recv().await != Some(json!("confirm")) {
-        return message("nothing was changed");
-    }
+    confirm(stream, preview).await?;
 
     // Closing the tab must not leave half of the writes undone.
     let sending = async move { writes::send_all(&session, &writes, before).await };
@@ -136,6 +133,12 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
         Some(drain) => drain.evict(stream).await,
         None => Ok(()),
     }
+}
+
+/// Shows a preview. Fails unless the user confirms it.
+async fn confirm(stream: &mut Stream, preview: Value) -> Result<()> {
+    stream.output.send(&json!({"preview": preview})).await;
+    if stream.input.recv().await == Some(json!("confirm")) { Ok(()) } else { message("nothing was changed") }
 }
 
 /// Parses the YAML documents that a user has sent.

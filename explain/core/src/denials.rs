@@ -60,16 +60,8 @@ impl Denials {
     pub fn is_still_denied(state: &ClusterState<'_>, user: &User, request: &DeniedRequest) -> bool {
         let (resource, subresource) =
             request.resource.split_once('/').unwrap_or((request.resource.as_str(), ""));
-        let attributes = AuthzAttributes {
-            verb: &request.verb,
-            is_resource: true,
-            group: &request.group,
-            resource,
-            subresource,
-            namespace: &request.namespace,
-            name: &request.name,
-            ..AuthzAttributes::default()
-        };
+        let attributes = AuthzAttributes::new(&request.verb, &request.group, resource);
+        let attributes = AuthzAttributes { subresource, ..attributes.at(&request.namespace, &request.name) };
         !authz::authorize(state, user, &attributes).allowed()
     }
 

@@ -3,6 +3,8 @@
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
+use crate::printers::remove_fields;
+
 /// Privileges of a container for debugging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
@@ -26,7 +28,7 @@ impl Profile {
         match self {
             Self::General if is_on_node => {}
             Self::General => add_capabilities(container, &["SYS_PTRACE"]),
-            Self::Baseline => remove(container, "securityContext"),
+            Self::Baseline => remove_fields(container, "", &["securityContext"]),
             Self::Restricted => {
                 container["securityContext"] = json!({
                     "allowPrivilegeEscalation": false,
@@ -48,13 +50,6 @@ impl Profile {
     /// Whether a pod for a node mounts the host's root directory.
     pub fn mounts_host_root(self) -> bool {
         matches!(self, Self::General | Self::Sysadmin)
-    }
-}
-
-/// Removes a field of an object.
-pub fn remove(object: &mut Value, field: &str) {
-    if let Some(object) = object.as_object_mut() {
-        object.remove(field);
     }
 }
 

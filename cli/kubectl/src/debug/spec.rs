@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::profile::remove;
 use super::{CopyArgs, DebugArgs};
 use crate::error::{Error, Result, message};
+use crate::printers::remove_fields;
 
 /// Returns the ephemeral container to add to a pod.
 pub fn ephemeral_container(arguments: &DebugArgs, name: &str) -> Result<Value> {
@@ -104,13 +104,13 @@ fn plain_copy(flags: &CopyArgs, pod: &Value, name: &str) -> Value {
 }
 
 fn remove_unless_kept(object: &mut Value, fields: [(&str, bool); 3]) {
-    fields.into_iter().filter(|(_, keep)| !keep).for_each(|(field, _)| remove(object, field));
+    fields.into_iter().filter(|(_, keep)| !keep).for_each(|(field, _)| remove_fields(object, "", &[field]));
 }
 
 /// Applies the flags, the profile and the custom profile to a container, in this order.
 fn configure(arguments: &DebugArgs, container: &mut Value, is_on_node: bool) -> Result<()> {
     if !arguments.command.is_empty() {
-        remove(container, "args");
+        remove_fields(container, "", &["args"]);
         container[if arguments.arguments_only { "args" } else { "command" }] = json!(arguments.command);
     }
     if !arguments.env.is_empty() {

@@ -10,18 +10,12 @@ const MAX_WIDTH: usize = 10_000;
 
 /// Formats a value like `%v`.
 pub(super) fn text_of(value: &Value) -> String {
-    match value {
+    crate::printers::go_format(value, |scalar| match scalar {
         Value::Null => "<nil>".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => format!("[{}]", items.iter().map(text_of).collect::<Vec<_>>().join(" ")),
-        Value::Object(map) => {
-            let entries: Vec<String> =
-                map.iter().map(|(key, value)| format!("{key}:{}", text_of(value))).collect();
-            format!("map[{}]", entries.join(" "))
-        }
         Value::Number(number) if number.is_f64() => number.as_f64().unwrap_or_default().to_string(),
         other => other.to_string(),
-    }
+    })
 }
 
 /// Formats values like `fmt.Sprintf`. As in Go, a mistake in the format is marked with `%!` in the result.

@@ -14,7 +14,7 @@ use crate::describe::{owned_by, template_text};
 use crate::error::{Result, message};
 use crate::pod_lookup::selector_of;
 use crate::print_flags::ObjectPrinter;
-use crate::printers::print_line;
+use crate::printers::{print_line, remove_fields};
 use crate::resource_builder::{DryRun, ResourceInfo, visit_list};
 use crate::tabwriter;
 
@@ -188,9 +188,7 @@ async fn plan_rollback(
 /// Whether the workload already has the template of the revision.
 fn is_current_template(workload: &Value, data: &Value) -> bool {
     let mut template = data.pointer("/spec/template").cloned().unwrap_or_default();
-    if let Value::Object(map) = &mut template {
-        map.remove("$patch");
-    }
+    remove_fields(&mut template, "", &["$patch"]);
     workload.pointer("/spec/template") == Some(&template)
 }
 
@@ -198,9 +196,7 @@ fn is_current_template(workload: &Value, data: &Value) -> bool {
 /// that template.
 fn deployment_patch(deployment: &Value, replica_set: &Value) -> Option<Value> {
     let mut template = replica_set.pointer("/spec/template").cloned().unwrap_or_default();
-    if let Some(Value::Object(labels)) = template.pointer_mut("/metadata/labels") {
-        labels.remove(POD_TEMPLATE_HASH);
-    }
+    remove_fields(&mut template, "/metadata/labels", &[POD_TEMPLATE_HASH]);
     if deployment.pointer("/spec/template") == Some(&template) {
         return None;
     }

@@ -4,11 +4,11 @@
 use admin::backup::remote;
 use explain_types::shell::quote;
 use explain_types::{ObjectId, Risk};
-use kubectl::error::{Result, message};
+use kubectl::error::Result;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::Prepared;
+use super::{Prepared, confirm};
 use crate::stream::{Stream, decode};
 
 /// Creates a backup after the confirmation.
@@ -37,11 +37,7 @@ async fn confirm_and_run(stream: &mut Stream, arguments: Vec<String>, prepared: 
     let Prepared { risks, summary, .. } = prepared;
     let words: Vec<String> = arguments.iter().filter(|word| *word != "--").map(|word| quote(word)).collect();
     let command = format!("orlop backup {}{}", words.join(" "), stream.session.flags);
-    let preview = json!({"command": command, "risks": risks, "summary": summary});
-    stream.output.send(&json!({"preview": preview})).await;
-    if stream.input.recv().await != Some(json!("confirm")) {
-        return message("nothing was changed");
-    }
+    confirm(stream, json!({"command": command, "risks": risks, "summary": summary})).await?;
 
     // The server stops a command whose connection ends. Neither a closed tab nor a slow one may cause that.
     let cli = stream.session.cli("");

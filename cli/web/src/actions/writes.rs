@@ -7,6 +7,7 @@ use admin::why::fix::apply;
 use explain_types::ObjectId;
 use explain_types::fix::WriteRequest;
 use kubectl::error::{Error, Result, message};
+use kubectl::printers::remove_fields;
 use serde_json::{Value, json};
 
 use crate::session::Session;
@@ -31,12 +32,8 @@ pub async fn desired_states(session: &Session, writes: &[WriteRequest]) -> Resul
 
 /// Returns an object without the fields that change with its status.
 pub fn desired_state(mut object: Value) -> Value {
-    for (parent, field) in [("", "status"), ("/metadata", "resourceVersion"), ("/metadata", "managedFields")]
-    {
-        if let Some(Value::Object(fields)) = object.pointer_mut(parent) {
-            fields.remove(field);
-        }
-    }
+    remove_fields(&mut object, "", &["status"]);
+    remove_fields(&mut object, "/metadata", &["resourceVersion", "managedFields"]);
     object
 }
 

@@ -46,9 +46,7 @@ fn started(workload: &Value, all: &[Revision], index: usize) -> Option<Timestamp
 fn difference(before: &Revision, after: &Revision) -> String {
     let [before, after] = [before, after].map(|revision| {
         let mut template = revision.template();
-        if let Some(Value::Object(labels)) = template.pointer_mut("/metadata/labels") {
-            labels.remove(POD_TEMPLATE_HASH);
-        }
+        kubectl::printers::remove_fields(&mut template, "/metadata/labels", &[POD_TEMPLATE_HASH]);
         kubectl::yaml::to_string(&template)
     });
     diff::unified(&before, &after)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use cri::{ContainerConfig, MountPropagation, RuntimeError};
 use serde_json::{Value, json};
@@ -240,15 +240,7 @@ pub fn check_mounts(config: &ContainerConfig) -> Result<(), RuntimeError> {
 
 /// Resolves `.` and `..` in an absolute path, without following links.
 fn normalize(path: &Path) -> PathBuf {
-    let mut normalized = PathBuf::from("/");
-    for part in path.components() {
-        match part {
-            Component::ParentDir => drop(normalized.pop()),
-            Component::Normal(name) => normalized.push(name),
-            _ => {}
-        }
-    }
-    normalized
+    Path::new("/").join(image::unpack::clean(path))
 }
 
 /// Whether the container's cgroup file systems must be read-only: always, unless it is privileged or a volume replaces

@@ -218,6 +218,18 @@ impl ClientIdentity {
     }
 }
 
+/// Returns the command that runs an agent or a server with the arguments in `file`.
+pub(super) fn internal_command(role: &str, file: &Path) -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.args(["internal", role]).arg(file);
+    command.envs(config::logging::child_environment()).envs(config::threads::child_environment());
+    // The child stops at end of input: when this process exits, it stops too.
+    command.stdin(Stdio::piped()).stdout(Stdio::null());
+    // Own process group: Ctrl-C on the terminal must only reach this process, which then stops its children.
+    command.process_group(0);
+    command
+}
+
 fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
     hostfile::write(path, bytes, Access::Owner, Durability::Unsynced)
         .with_context(|| format!("writing {}", path.display()))
@@ -291,19 +303,8 @@ impl AgentCommand {
     }
 
     fn spawn(&self) -> Result<Child> {
-        let agent = Command::new("/proc/self/exe")
-            .args(["internal", "agent"])
-            .arg(&self.file)
-            .envs(self.malloc_conf.filter(|(variable, _)| std::env::var_os(variable).is_none()))
-            .envs(config::logging::child_environment())
-            .envs(config::threads::child_environment())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            // Own process group: Ctrl-C on the terminal must only reach this process, which then stops the agents.
-            .process_group(0)
-            .spawn()
-            .context("starting an agent")?;
-        Ok(agent)
+        let malloc_conf = self.malloc_conf.filter(|(variable, _)| std::env::var_os(variable).is_none());
+        internal_command("agent", &self.file).envs(malloc_conf).spawn().context("starting an agent")
     }
 
     /// Tells an agent to stop its containers, or to kill them as soon as `killing` is cancelled, and waits until it exits.

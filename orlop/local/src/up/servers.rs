@@ -3,7 +3,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,11 +13,12 @@ use client::Client;
 use network::local_network::NodeNetns;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::nodes::internal_command;
 use super::{UpArgs, load_balancer};
 use crate::timeouts;
 use admin::token;
@@ -186,18 +186,7 @@ impl ServerProcess {
         let file = DataDir::prepare(&self.dir)?.server_arguments();
         hostfile::write(&file, &serde_json::to_vec_pretty(&arguments)?, Access::Owner, Durability::Unsynced)
             .with_context(|| format!("cannot write {}", file.display()))?;
-        Command::new("/proc/self/exe")
-            .args(["internal", "server"])
-            .arg(file)
-            .envs(config::logging::child_environment())
-            .envs(config::threads::child_environment())
-            // A server stops at end of input: when this process exits, its servers stop too.
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            // Own process group: Ctrl-C on the terminal must only reach this process, which then stops the servers.
-            .process_group(0)
-            .spawn()
-            .with_context(|| format!("starting server {}", self.name))
+        internal_command("server", &file).spawn().with_context(|| format!("starting server {}", self.name))
     }
 }
 

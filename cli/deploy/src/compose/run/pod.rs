@@ -9,6 +9,7 @@ use api_typed::object::controller_reference;
 use compose_core::{NO_ENTRYPOINT, escaped, object_name};
 use kubectl::client_config::text_at;
 use kubectl::error::{Error, Result, message};
+use kubectl::printers::remove_fields;
 use serde_json::{Value, json};
 
 use super::RunArgs;
@@ -33,7 +34,7 @@ pub fn one_off(app: Option<&App>, spec: &AppSpec, arguments: &RunArgs, tty: bool
             "{service} uses the network of {main}, which a new pod cannot join; use `orlop compose exec {service}`"
         ));
     }
-    remove(&mut container, &["ports", "startupProbe", "readinessProbe", "livenessProbe"]);
+    remove_fields(&mut container, "", &["ports", "startupProbe", "readinessProbe", "livenessProbe"]);
     let has_entrypoint = template["metadata"]["annotations"][NO_ENTRYPOINT].is_null();
     set_process(&mut container, arguments, has_entrypoint)?;
     let stdin = arguments.terminal.interactive && !arguments.detach;
@@ -47,9 +48,9 @@ pub fn one_off(app: Option<&App>, spec: &AppSpec, arguments: &RunArgs, tty: bool
     pod["spec"]["volumes"] = volumes(spec, template);
     pod["spec"]["restartPolicy"] = json!("Never");
     // These keep replicas apart. The pod must fit beside them.
-    remove(&mut pod["spec"], &["topologySpreadConstraints"]);
+    remove_fields(&mut pod["spec"], "", &["topologySpreadConstraints"]);
     if let Some(affinity) = pod.pointer_mut("/spec/affinity") {
-        remove(affinity, &["podAntiAffinity"]);
+        remove_fields(affinity, "", &["podAntiAffinity"]);
     }
     set_options(&mut pod, &name, arguments)?;
 
@@ -63,7 +64,7 @@ pub fn one_off(app: Option<&App>, spec: &AppSpec, arguments: &RunArgs, tty: bool
     metadata["labels"][ONE_OFF_LABEL] = json!(main);
     metadata["labels"][RUN_LABEL] = json!(id);
     // Services and workloads select their pods by this label.
-    remove(&mut metadata["labels"], &[SERVICE_LABEL]);
+    remove_fields(&mut metadata["labels"], "", &[SERVICE_LABEL]);
     Ok(pod)
 }
 
@@ -80,12 +81,6 @@ fn volumes(spec: &AppSpec, template: &Value) -> Value {
     shared.chain(of_replicas.map(|claim| empty(&claim["metadata"]["name"]))).collect()
 }
 
-fn remove(object: &mut Value, fields: &[&str]) {
-    if let Some(object) = object.as_object_mut() {
-        object.retain(|name, _| !fields.contains(&name.as_str()));
-    }
-}
-
 /// Sets the command line, the directory and the variables.
 fn set_process(container: &mut Value, arguments: &RunArgs, has_entrypoint: bool) -> Result<()> {
     let command = service_and_command(&arguments.words).1;
@@ -100,7 +95,7 @@ fn set_process(container: &mut Value, arguments: &RunArgs, has_entrypoint: bool)
         Some(words) if words.is_empty() => return message("an empty --entrypoint needs a command"),
         Some(words) => {
             container["command"] = json!(escaped(&words));
-            remove(container, &["args"]);
+            remove_fields(container, "", &["args"]);
         }
         None if command.is_empty() => {}
         None => container["args"] = json!(escaped(command)),
@@ -128,7 +123,7 @@ fn set_options(pod: &mut Value, container: &str, arguments: &RunArgs) -> Result<
     if let Some(user) = &arguments.user {
         own.user = Some(user.clone());
         if let Some(context) = pod.pointer_mut("/spec/containers/0/securityContext") {
-            remove(context, &["runAsUser", "runAsGroup"]);
+            remove_fields(context, "", &["runAsUser", "runAsGroup"]);
         }
     }
     pod["metadata"]["annotations"][CONTAINER_OPTIONS] = json!(options.to_string());
