@@ -39,12 +39,10 @@ pub struct ServerAgent {
     /// Addresses of the server.
     pub server: OwnServer,
     /// Value of the server's `--join`.
-    #[serde(default)]
     pub join: Option<String>,
     /// Flags of the node.
     pub flags: NodeArgs,
     /// Cluster of the server, if it was restored.
-    #[serde(default)]
     pub restored: Option<RestoredCluster>,
 }
 

@@ -360,7 +360,6 @@ impl<'m> Attempt<'m> {
 struct Page {
     #[serde(default)]
     metadata: PageMeta,
-    #[serde(default)]
     items: Option<Vec<PartialObjectMetadata>>,
 }
 

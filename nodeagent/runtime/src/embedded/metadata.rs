@@ -38,7 +38,6 @@ pub struct SandboxRecord {
     /// `shareProcessNamespace` of the pod.
     pub share_pid: bool,
     /// User namespace of the pod. `None`: that of the host.
-    #[serde(default)]
     pub user_namespace: Option<IdMapping>,
     /// Labels set by the agent.
     pub labels: BTreeMap<String, String>,
@@ -82,7 +81,6 @@ pub struct ContainerRecord {
     /// Image id: digest of the image configuration.
     pub image_id: String,
     /// The image as `name@digest`, if it has a name.
-    #[serde(default)]
     pub image_digest: Option<String>,
     /// Ids of the images that are mounted as volumes.
     #[serde(default)]

@@ -165,7 +165,6 @@ struct Profile {
     default_action: String,
     #[serde(default)]
     architectures: Vec<String>,
-    #[serde(default)]
     default_errno_ret: Option<u32>,
     #[serde(default)]
     syscalls: Vec<ProfileRule>,
@@ -177,7 +176,6 @@ struct ProfileRule {
     #[serde(default)]
     names: Vec<String>,
     action: String,
-    #[serde(default)]
     errno_ret: Option<u32>,
     #[serde(default)]
     args: Vec<ProfileArg>,

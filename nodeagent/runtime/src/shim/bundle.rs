@@ -69,7 +69,6 @@ pub struct ShimConfig {
     /// Whether a mount has `Bidirectional` propagation.
     pub shared_mounts: bool,
     /// Volume at [`HOST_DEV`].
-    #[serde(default)]
     pub host_dev: Option<HostDev>,
     /// PID namespace of the container.
     pub pid_namespace: PidNamespace,
@@ -80,7 +79,6 @@ pub struct ShimConfig {
     /// Whether device nodes in the image can be used.
     pub image_devices: bool,
     /// User namespace of the container. `None`: that of the host.
-    #[serde(default)]
     pub user_namespace: Option<UserNamespace>,
     /// Boot id of the host.
     pub boot_id: String,
@@ -198,7 +196,6 @@ pub struct ExecSpec {
     /// Whether the process gets a TTY.
     pub tty: bool,
     /// Initial columns and rows of the TTY.
-    #[serde(default)]
     pub terminal_size: Option<(u16, u16)>,
     /// Whether the process is killed when the connection closes.
     pub kill_on_close: bool,
@@ -216,7 +213,6 @@ pub struct StartRecord {
     /// Start time of the shim, like `pid_start`.
     pub shim_start: u64,
     /// User and groups of the init process.
-    #[serde(default)]
     pub user: Option<cri::ContainerUser>,
     /// Unix time in nanoseconds.
     pub at: i64,
