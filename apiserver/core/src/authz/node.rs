@@ -160,10 +160,7 @@ fn check_reference(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttri
                 .iter()
                 .any(|it| it.resource == attributes.resource && it.name == attributes.name)
     });
-    match found {
-        true => allow(),
-        false => no_relationship(node),
-    }
+    if found { allow() } else { no_relationship(node) }
 }
 
 fn authorize_pods(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision {

@@ -163,10 +163,9 @@ impl MatchConstraints {
         match target.resource.namespaced() {
             true => labels(namespace),
             // The selector applies to the labels of the Namespace itself.
-            false if target.resource.behavior.is(kinds::NAMESPACE) => match object.is_null() {
-                true => labels(target.old),
-                false => labels(object),
-            },
+            false if target.resource.behavior.is(kinds::NAMESPACE) => {
+                labels(if object.is_null() { target.old } else { object })
+            }
             false => true,
         }
     }

@@ -70,10 +70,8 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>, action:
         return Ok(redirect_to_slash(info).map(RequestPlan::Respond)?);
     }
     let root = if info.proxy_path.is_empty() { "/" } else { &info.proxy_path };
-    let target = match info.raw_query.is_empty() {
-        true => root.to_owned(),
-        false => format!("{root}?{}", info.raw_query),
-    };
+    let target =
+        if info.raw_query.is_empty() { root.to_owned() } else { format!("{root}?{}", info.raw_query) };
     let prefix = info.path.strip_suffix(&*info.proxy_path).unwrap_or(&info.path).to_owned();
     let proxied = ConnectKind::Proxy(ProxyRequest { backend, target, prefix });
     Ok(connect(call, &node, meta(&object, "uid"), proxied))

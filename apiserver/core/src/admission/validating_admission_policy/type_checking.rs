@@ -26,10 +26,7 @@ pub(crate) fn update_policy_status(call: &RequestContext<'_>, new: &mut Value, o
     }
     let warnings = warnings(call, &new["spec"]);
     let generation = new["metadata"]["generation"].as_i64().unwrap_or(1);
-    let checked = match warnings.is_empty() {
-        true => json!({}),
-        false => json!({"expressionWarnings": warnings}),
-    };
+    let checked = if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) };
     let status = object::object_field_mut(new, "status");
     status.insert("observedGeneration".into(), generation.into());
     status.insert("typeChecking".into(), checked);
