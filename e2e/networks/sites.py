@@ -1,5 +1,5 @@
 """Sites of a lab: a router with its uplink and its hosts."""
-import json, os
+import ipaddress, json, os
 
 from machines import DIR, SELF, configure, fail, init_pid, power_on, read, start, write
 
@@ -15,6 +15,7 @@ TOPOLOGIES = {
 }
 KINDS = {
     'public': 'public IPv4 address on the interface',
+    'large': 'the same for up to 250 hosts, which reach each other through the router',
     'ipv6': 'public IPv6 address, no IPv4',
     'cloud': '172.31.0.0/24 behind 1:1 NAT; the network drops packets with addresses that it did not assign',
     'home': '192.168.1.0/24 behind NAT that keeps source ports; accepts only responses',
@@ -29,26 +30,33 @@ OPTIONS = {
     'far': 'the uplink adds 75 ms in each direction (in user space: not for measuring throughput)',
 }
 PRIVATE = {'cloud': '172.31.0', 'home': '192.168.1', 'symmetric': '192.168.1'}
-MAX_SITES, MAX_HOSTS_PER_SITE = 15, 6
+MAX_SITES, MAX_HOSTS_PER_SITE, MAX_HOSTS_PER_LARGE_SITE = 15, 6, 250
 
 
 class Site:
-    """Site N has the uplink 198.51.100.16N/28, and the public networks 203.0.113.16N/28 and 2001:db8:N::/64."""
+    """Site N has the uplink 198.51.100.16N/28, and the public networks 203.0.113.16N/28 and 2001:db8:N::/64.
+
+    A large site has 198.18.2N.0/23. Its hosts have only the router as a neighbour, because all network namespaces share
+    the kernel's ARP table, which by default has 1,024 entries.
+    """
 
     def __init__(self, number, text, moved=()):
         hosts, _, kind = text.partition('=')
         self.number, self.text, self.moved, self.hosts = number, text, list(moved), hosts.split(',')
         self.kind, *self.options = kind.split('+')
-        if self.kind not in KINDS or set(self.options) - set(OPTIONS) or len(self.hosts) > MAX_HOSTS_PER_SITE:
+        self.is_large = self.kind == 'large'
+        self.max_hosts = MAX_HOSTS_PER_LARGE_SITE if self.is_large else MAX_HOSTS_PER_SITE
+        if self.kind not in KINDS or set(self.options) - set(OPTIONS) or len(self.hosts) > self.max_hosts:
             fail(f'invalid site {text}; see `lab list`')
         self.router, self.base, self.link = f'{self.hosts[0]}-router', 16 * number, f'site{number}'
         self.v4, self.v6 = self.kind != 'ipv6', self.kind == 'ipv6' or 'v6' in self.options
         self.masquerades = self.kind in ('home', 'symmetric')
         private = PRIVATE.get(self.kind)
-        self.gateway, self.prefix = (f'{private}.1', 24) if private else (f'203.0.113.{self.base + 1}', 28)
+        self.public = ipaddress.ip_network(f'198.18.{2 * number}.0/23' if self.is_large else f'203.0.113.{self.base}/28')
+        self.gateway, self.prefix = (f'{private}.1', 24) if private else (str(self.public[1]), self.public.prefixlen)
 
     def index(self, host):
-        return 2 + self.hosts.index(host) + MAX_HOSTS_PER_SITE * (host in self.moved)
+        return 2 + self.hosts.index(host) + self.max_hosts * (host in self.moved)
 
     def wan_address(self):
         return f'198.51.100.{self.base + 2 + (self.router in self.moved)}'
@@ -57,7 +65,7 @@ class Site:
         return f'{PRIVATE[self.kind]}.{self.index(host)}' if self.kind in PRIVATE else self.public_address(host)
 
     def public_address(self, host):
-        return self.wan_address() if self.masquerades else f'203.0.113.{self.base + self.index(host)}'
+        return self.wan_address() if self.masquerades else str(self.public[self.index(host)])
 
     def address6(self, host):
         return f'2001:db8:{self.number}::{self.index(host)}'
@@ -77,13 +85,15 @@ class Site:
         mtu, n = 1400 if 'mtu1400' in self.options else 1500, self.number
         configure('internet', f'''ip link set wan netns {init_pid(self.router)}; ip link set {self.link} mtu {mtu} up
             ip addr add 198.51.100.{self.base + 1}/28 dev {self.link}; ip addr add fe80::1/64 dev {self.link} nodad
-            ip route add 203.0.113.{self.base}/28 via {self.wan_address()}
+            ip route add {self.public} via {self.wan_address()}
             ip route add 2001:db8:{n}::/64 via fe80::2 dev {self.link}''')
         configure('internet', 'nft -f -', self.uplink_rules(self.link))
         configure(self.router, f'''ip link set wan mtu {mtu} up; ip link add lan type bridge
             ip link set lan address {self.mac_address(1)} up
             ip addr add fe80::2/64 dev wan nodad; ip route add default via fe80::1 dev wan
             ip addr add {self.gateway}/{self.prefix} dev lan; ip addr add 2001:db8:{n}::1/64 dev lan nodad''')
+        if self.is_large:
+            configure(self.router, 'sysctl -qw net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.lan.send_redirects=0')
         self.configure_router()
         for host in self.hosts:
             self.boot(host)
@@ -132,7 +142,7 @@ class Site:
 
     def route_protocol(self, host):
         """Returns the number that marks the routes of `disconnect`."""
-        return 100 + self.hosts.index(host)
+        return 255 - self.hosts.index(host)
 
     def disconnect(self, host):
         """Drops all packets from and to a host until it boots. The router reports no error by ICMP."""
@@ -157,8 +167,8 @@ class Site:
     def configure_host(self, host):
         configure(host, 'ip addr flush dev eth0 scope global')
         if self.v4:
-            configure(host, f'''ip addr add {self.address(host)}/{self.prefix} dev eth0
-                ip route replace default via {self.gateway}''')
+            configure(host, f'''ip addr add {self.address(host)}/{32 if self.is_large else self.prefix} dev eth0
+                ip route replace default via {self.gateway}{' dev eth0 onlink' * self.is_large}''')
         if self.v6:
             configure(host, f'''ip addr add {self.address6(host)}/64 dev eth0 nodad
                 ip route replace default via 2001:db8:{self.number}::1''')
