@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use tokio::process::Command;
 
 use crate::server::output;
@@ -31,11 +31,15 @@ pub struct Host {
 impl Lab {
     /// Creates a lab with these hosts. Needs root.
     pub async fn up(hosts: &[&str]) -> Result<Lab> {
+        Lab::with_site(&format!("{}=public", hosts.join(","))).await
+    }
+
+    /// Creates a lab with one site, in the syntax of `lab up`. Needs root.
+    pub async fn with_site(site: &str) -> Result<Lab> {
         // `/tmp` can be in memory.
         let directory = tempfile::Builder::new().prefix("orlop-bench-").tempdir_in("/var/tmp")?.keep();
         let lab = Lab { directory };
-        let site = format!("{}=public", hosts.join(","));
-        output(lab.command().args(["up", "--owner", &std::process::id().to_string(), &site])).await?;
+        output(lab.command().args(["up", "--owner", &std::process::id().to_string(), site])).await?;
         Ok(lab)
     }
 
@@ -54,13 +58,20 @@ impl Lab {
 
     /// Returns a host.
     pub async fn host(&self, name: &str) -> Result<Host> {
-        let table = output(self.command().arg("hosts")).await?;
-        let row = table.lines().find(|row| row.split_whitespace().next() == Some(name));
-        let address = row.and_then(|row| row.split_whitespace().nth(2)).context("the lab lacks a host")?;
+        self.hosts().await?.into_iter().find(|host| host.name == name).context("the lab lacks a host")
+    }
 
-        let init = std::fs::read_to_string(self.directory.join(name).join("init"))?;
-        let init = init.split_whitespace().next().context("the host is off")?.parse()?;
-        Ok(Host { name: name.to_owned(), address: address.to_owned(), init })
+    /// Returns all hosts, in the order of their creation.
+    pub async fn hosts(&self) -> Result<Vec<Host>> {
+        let host = |row: &str| {
+            let [name, _site, address, ..] = row.split_whitespace().collect::<Vec<_>>()[..] else {
+                bail!("unexpected row of `lab hosts`: {row}");
+            };
+            let init = std::fs::read_to_string(self.directory.join(name).join("init"))?;
+            let init = init.split_whitespace().next().context("the host is off")?.parse()?;
+            Ok(Host { name: name.to_owned(), address: address.to_owned(), init })
+        };
+        output(self.command().arg("hosts")).await?.lines().skip(1).map(host).collect()
     }
 
     /// Starts a shell script in the background. Its output is in the file `HOST/NAME.log` of the lab.
@@ -90,6 +101,17 @@ impl Host {
     /// Returns the path of the network namespace.
     pub fn netns(&self) -> PathBuf {
         format!("/proc/{}/ns/net", self.init).into()
+    }
+
+    /// Returns the bytes that the host has received and sent so far, including all headers.
+    pub fn traffic(&self) -> Result<(f64, f64)> {
+        let devices = std::fs::read_to_string(format!("/proc/{}/net/dev", self.init))?;
+        let counters = devices.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"));
+        let counters: Vec<&str> = counters.context("the host lacks eth0")?.split_whitespace().collect();
+        let counter = |column: usize| -> Result<f64> {
+            Ok(counters.get(column).context("/proc/net/dev lacks a column")?.parse()?)
+        };
+        Ok((counter(0)?, counter(8)?))
     }
 
     /// Returns the processes of the host, without those of containers and of the lab itself.

@@ -1,5 +1,6 @@
 //! Benchmarks: `cargo benchmark BENCHMARK` prints a table, or JSON with `--json`.
 
+mod agents;
 mod api;
 mod baseline;
 mod chart;
@@ -93,6 +94,9 @@ enum Benchmark {
     Docker(docker::Arguments),
     /// Kubernetes' largest cluster with hollow nodes: memory, CPU per pod, latency during churn, and a restart.
     Scale(scale::Arguments),
+    /// Real agents with WireGuard: what each costs the server and the other agents, also in rollouts with a NetworkPolicy.
+    /// Needs root.
+    Agents(agents::Arguments),
     /// Whether memory and data directory level off while objects are created and deleted for hours.
     Churn(churn::Arguments),
     /// Start time with an existing data directory; memory and CPU of an idle cluster with three nodes; then `idle`. Needs
@@ -204,6 +208,7 @@ async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result
         }
         Benchmark::Docker(arguments) => until_signal(docker::run(orlop, arguments)).await?,
         Benchmark::Scale(arguments) => return until_signal(scale::run(orlop, arguments, report)).await,
+        Benchmark::Agents(arguments) => return until_signal(agents::run(orlop, arguments, report)).await,
         Benchmark::Churn(arguments) => return until_signal(churn::run(orlop, arguments, report)).await,
         Benchmark::Gateway(length) => network::gateway::run(orlop, length).await?,
         Benchmark::Service(length) => network::service::run(orlop, length).await?,

@@ -1,5 +1,7 @@
 //! CPU time and memory of processes, from /proc.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 
 /// CPU seconds of a process and its terminated children.
@@ -12,6 +14,22 @@ pub fn cpu_seconds(pid: u32) -> f64 {
         [11, 12, 13, 14].iter().filter_map(|index| fields.get(*index)?.parse::<f64>().ok()).sum();
     // USER_HZ is 100 on every Linux that Rust supports.
     ticks / 100.0
+}
+
+/// Waits for `window`, and returns the percentage of it in which the cores of this machine were not idle.
+pub async fn busy_percent(window: Duration) -> Result<f64> {
+    let ticks = || -> Result<(f64, f64)> {
+        let text = std::fs::read_to_string("/proc/stat")?;
+        // user, nice, system, idle, iowait, irq, softirq and steal.
+        let fields = text.split_whitespace().skip(1).take(8).map(str::parse);
+        let fields: Vec<f64> = fields.collect::<Result<_, _>>()?;
+        Ok((fields.iter().skip(3).take(2).sum(), fields.iter().sum()))
+    };
+
+    let (idle_before, all_before) = ticks()?;
+    tokio::time::sleep(window).await;
+    let (idle, all) = ticks()?;
+    Ok(100.0 - 100.0 * (idle - idle_before) / (all - all_before))
 }
 
 /// A process and all its descendants.

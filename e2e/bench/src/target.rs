@@ -1,5 +1,6 @@
 //! HTTPS client for a measured server.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow};
@@ -14,7 +15,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 
 const JSON: &str = "application/json";
@@ -26,6 +27,8 @@ pub struct Target {
     pub address: String,
     /// PID, to measure CPU time and memory.
     pub pid: u32,
+    /// Network namespace from which to connect, if not that of this process. `address` must then be an IPv4 address.
+    pub netns: Option<PathBuf>,
     tls: Arc<rustls::ClientConfig>,
 }
 
@@ -119,14 +122,12 @@ impl Target {
             }
             None => builder.with_no_client_auth(),
         };
-        Ok(Target { address, pid, tls: Arc::new(config) })
+        Ok(Target { address, pid, netns: None, tls: Arc::new(config) })
     }
 
     /// Opens a connection.
     pub async fn connect(&self) -> Result<Connection> {
-        let stream = TcpStream::connect(&self.address)
-            .await
-            .with_context(|| format!("connecting to {}", self.address))?;
+        let stream = self.connect_tcp().await.with_context(|| format!("connecting to {}", self.address))?;
         stream.set_nodelay(true)?;
         let host = self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host);
         let name = ServerName::try_from(host.to_owned())?;
@@ -136,6 +137,12 @@ impl Target {
         // The task ends when the sender is dropped. The next request reports errors of the connection.
         tokio::spawn(async move { connection.await.ok() });
         Ok(Connection { sender, host: self.address.parse()? })
+    }
+
+    async fn connect_tcp(&self) -> Result<TcpStream> {
+        let Some(netns) = &self.netns else { return Ok(TcpStream::connect(&self.address).await?) };
+        let socket = hostnet::netns::run_in(Some(netns), TcpSocket::new_v4)??;
+        Ok(socket.connect(self.address.parse()?).await?)
     }
 }
 
