@@ -27,6 +27,8 @@ const SEARCH_TIME: Duration = Duration::from_secs(20);
 const SLOW_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of probes on the other paths while a direct one works.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(15);
+/// The same for a relay that answers. Each of these probes costs its server two packets, for each pair of active hosts.
+const RELAY_STANDBY_INTERVAL: Duration = Duration::from_secs(300);
 /// Time without an answer on any path after which the peer may have lost its session.
 const HANDSHAKE_AFTER: Duration = Duration::from_millis(1800);
 /// Time after which an answer is no longer expected.
@@ -204,6 +206,8 @@ impl PathSelector {
             let is_selected = self.selected == Some(*path);
             let interval = if is_selected || candidate.is_recent(now) {
                 PROBE_INTERVAL
+            } else if is_direct && !path.is_direct() && candidate.is_usable() {
+                RELAY_STANDBY_INTERVAL
             } else if is_direct {
                 STANDBY_INTERVAL
             } else if candidate.is_usable() {
@@ -347,5 +351,33 @@ mod tests {
             assert!(selector.candidates.contains_key(&path));
             assert!(selector.candidates.len() <= MAX_CANDIDATES + 1);
         }
+    }
+
+    #[test]
+    fn relay_is_rarely_probed_until_the_direct_path_is_late() {
+        let direct = Path::Direct(SocketAddr::from(([192, 0, 2, 1], 1)));
+        let mut selector = PathSelector::new(Duration::ZERO, 0);
+        selector.set_candidates(&BTreeSet::from([direct, Path::Relay(1)]), Duration::ZERO);
+
+        let mut now = Duration::ZERO;
+        let mut relayed_probes = |seconds, direct_answers| {
+            let end = now + Duration::from_secs(seconds);
+            let mut count = 0;
+            while now < end {
+                now += TICK;
+                for action in selector.handle_tick(now) {
+                    let Action::Ping { path, id, .. } = action else { continue };
+                    count += u32::from(path != direct);
+                    if path != direct || direct_answers {
+                        selector.handle_pong(id, now);
+                    }
+                }
+            }
+            count
+        };
+
+        assert!(relayed_probes(10, true) > 0);
+        assert_eq!(relayed_probes(600, true), 2);
+        assert!(relayed_probes(2, false) > 0);
     }
 }
