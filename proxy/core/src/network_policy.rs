@@ -14,6 +14,7 @@ mod freshness;
 mod gateways;
 mod ip_blocks;
 mod rules;
+mod scopes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -31,6 +32,7 @@ pub use self::flow::{Flow, blocking_policies};
 pub use self::freshness::{has_listed_policies, has_seen};
 pub use self::gateways::{GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways};
 pub use self::rules::{PolicyRule, rules};
+pub use self::scopes::{IdentityScope, identity_scopes};
 use crate::services::Protocol;
 pub use gateway_core::USER_ID as GATEWAY_USER_ID;
 
@@ -64,7 +66,7 @@ pub struct PolicyInput {
     pub policies: Indexer<NetworkPolicy>,
     /// All namespaces.
     pub namespaces: Indexer<Namespace>,
-    /// Pods of all nodes.
+    /// Pods of this node, and at least those of its [`identity_scopes`].
     pub pods: Indexer<PodIdentity>,
     /// Pods of this node by address. Their status may not have this address yet.
     pub local: BTreeMap<IpAddr, LocalPod>,

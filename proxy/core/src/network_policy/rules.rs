@@ -94,7 +94,7 @@ impl<'a> RuleCompiler<'a> {
             if rule.ports.is_empty() {
                 ports.push(PortMatch::Any);
             }
-            if rule.ports.iter().any(|port| matches!(port.port, Some(IntOrString::String(_)))) {
+            if rule.has_named_port() {
                 // A name refers to a port of the destination.
                 let named = match direction {
                     Direction::Ingress => rule.resolve_names(selected.iter()),
@@ -157,6 +157,10 @@ impl<'a> RuleCompiler<'a> {
 impl PolicyRule<'_> {
     fn ranges(&self, family: IpFamily) -> Vec<RangeInclusive<IpAddr>> {
         ip_blocks::ranges(family, self.peers.iter().filter_map(|peer| peer.ip_block.as_ref()))
+    }
+
+    pub(super) fn has_named_port(&self) -> bool {
+        self.ports.iter().any(|port| matches!(port.port, Some(IntOrString::String(_))))
     }
 
     /// Returns the ports of `pods` that this rule has by name.

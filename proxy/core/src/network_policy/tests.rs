@@ -1,6 +1,7 @@
 //! Compares compiled filters with a model that evaluates the policies for each connection.
 
 mod gateway;
+mod scopes;
 
 use std::net::Ipv4Addr;
 
