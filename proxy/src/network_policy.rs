@@ -2,10 +2,11 @@
 //!
 //! The container runtime calls [`PolicyEnforcer::prepare`] and [`PolicyEnforcer::add`] before a pod gets its network
 //! device, so the rules are in force before its first packet. [`PolicyEnforcer::run`] follows all later changes. Pods and
-//! namespaces are watched only while the cluster has a policy.
+//! namespaces are watched only while the cluster has a policy, and pods of other nodes only if the rules can depend on them.
 
 mod filter;
 mod nft_rules;
+mod peer_watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -35,7 +36,7 @@ use proxy_core::changes::affected_objects;
 pub use proxy_core::network_policy::LocalPod;
 use proxy_core::network_policy::{
     GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways, MAX_SIZE_PER_NAMESPACE, PolicyInput,
-    can_affect_filter, has_listed_policies, has_seen, reserved_addresses,
+    can_affect_filter, has_listed_policies, has_seen, identity_scopes, reserved_addresses,
 };
 use tokio::sync::{Notify, watch};
 use tracing::warn;
@@ -43,6 +44,7 @@ use tracing::warn;
 pub use self::filter::PolicyFilter;
 pub use self::nft_rules::dropped_packets;
 pub(crate) use self::nft_rules::remove;
+use self::peer_watches::PeerWatches;
 use crate::ClusterCidrs;
 
 /// Maximum time for one step of a pod's start. The node agent then reports the error and tries again.
@@ -109,12 +111,14 @@ pub struct PolicyEnforcer {
 
 /// Caches of what policies select. Dropping them ends their watches.
 struct PeerCaches {
+    /// Pods that are bound to this node.
     pods: SharedInformer<PodIdentity>,
+    other_pods: PeerWatches,
     namespaces: SharedInformer<Namespace>,
     _informers: InformerFactory,
 }
 
-/// Changes of the caches. An item is `None` unless it is the change of a pod.
+/// Changes of the caches. An item is `None` unless it is from a watch of other pods.
 type Changes = BoxStream<'static, Option<CacheChange<PodIdentity>>>;
 
 // === impl PolicyEnforcer ===
@@ -180,12 +184,14 @@ impl PolicyEnforcer {
             })
             .await;
 
-            // If there is a policy, also wait for the current labels of the pod.
+            // If there is a policy, also wait for the current labels of the pod, and for its peers.
             let Some(peers) = self.peers().await else { return Ok(BTreeSet::new()) };
             if !listed.items.is_empty() {
                 let latest: Pod =
                     self.client.get(Some(namespace), &pod.key.name).await.map_err(PolicyError::Read)?;
                 wait_until(&peers.pods, |cache| has_seen(cache.resource_version(), &latest)).await;
+                let scopes = identity_scopes(&self.inputs(&self.policies.store(), Some(&peers)));
+                peers.other_pods.listed(&scopes, false).await;
             }
             Ok(reserved_addresses(&peers.pods.store(), &self.config.node_name, &pod.uid))
         })
@@ -301,12 +307,14 @@ impl PolicyEnforcer {
     fn changes(&self, peers: Option<&PeerCaches>) -> Changes {
         let mut streams = vec![self.policies.subscribe().map(|_| None).boxed()];
         if let Some(peers) = peers {
-            let pods = peers.pods.subscribe().filter(|change| {
+            let has_effect = |change: &CacheChange<PodIdentity>| {
                 ready(
                     !matches!(change, CacheChange::Applied { new, old: Some(old) } if new.is_equivalent(old)),
                 )
-            });
-            streams.extend([pods.map(Some).boxed(), peers.namespaces.subscribe().map(|_| None).boxed()]);
+            };
+            streams.push(peers.pods.subscribe().filter(has_effect).map(|_| None).boxed());
+            streams.push(peers.other_pods.changes().filter(has_effect).map(Some).boxed());
+            streams.push(peers.namespaces.subscribe().map(|_| None).boxed());
 
             let nodes = self.nodes.subscribe().filter(|change| {
                 let is_same = |new: &Node, old: &Node| {
@@ -349,28 +357,27 @@ impl PolicyEnforcer {
         } else if peers.is_none() {
             let informers =
                 InformerFactory::new(self.client.clone()).with_disk_cache(self.disk_cache.clone());
-            let pods = informers.get(ListScope::all());
+            let pods = informers.get(ListScope::fields(format!("spec.nodeName={}", self.config.node_name)));
+            let other_pods = PeerWatches::new(self.client.clone(), self.disk_cache.clone());
             let namespaces = informers.get(ListScope::all());
-            *peers = Some(Arc::new(PeerCaches { pods, namespaces, _informers: informers }));
+            *peers = Some(Arc::new(PeerCaches { pods, other_pods, namespaces, _informers: informers }));
         }
         (policies, peers.clone())
     }
 
-    /// Returns the input of the filter of one family. The caches must be synced.
-    fn input(
-        &self,
-        cidrs: &ClusterCidrs,
-        policies: &Indexer<NetworkPolicy>,
-        peers: Option<&PeerCaches>,
-    ) -> PolicyInput {
-        let mut input = self.input_without_gateways(cidrs, policies, peers);
-        if peers.is_some() {
-            let nodes = self.nodes.store();
-            let endpoints = self.config.gateway_endpoints.borrow().clone();
-            let name = &self.config.node_name;
-            input.gateways = Gateways::new(nodes.iter(), name, cidrs.pods, endpoints);
-        }
-        input
+    /// Returns the inputs of the filters, without the pods of other nodes. The caches must be synced.
+    fn inputs(&self, policies: &Indexer<NetworkPolicy>, peers: Option<&PeerCaches>) -> Vec<PolicyInput> {
+        let input = |cidrs: &ClusterCidrs| {
+            let mut input = self.input_without_gateways(cidrs, policies, peers);
+            if peers.is_some() {
+                let nodes = self.nodes.store();
+                let endpoints = self.config.gateway_endpoints.borrow().clone();
+                let name = &self.config.node_name;
+                input.gateways = Gateways::new(nodes.iter(), name, cidrs.pods, endpoints);
+            }
+            input
+        };
+        self.config.cidrs.iter().map(input).collect()
     }
 
     /// Returns the part of the input that takes no work for each node.
@@ -403,8 +410,13 @@ impl PolicyEnforcer {
             tokio::join!(peers.pods.synced(), peers.namespaces.synced(), self.nodes.synced());
         }
 
-        let inputs: Vec<_> =
-            self.config.cidrs.iter().map(|it| self.input(it, &policies, peers.as_deref())).collect();
+        let mut inputs = self.inputs(&policies, peers.as_deref());
+        if let Some((peers, first)) = peers.as_ref().zip(inputs.first()) {
+            let is_peer = |pod: &PodIdentity| inputs.iter().any(|input| can_affect_filter(input, pod));
+            let pods = peers.other_pods.read(&identity_scopes(&inputs), &first.pods, is_peer).await;
+            inputs.iter_mut().for_each(|input| input.pods = pods.clone());
+        }
+
         let reported = filters.iter().flat_map(PolicyFilter::oversized).collect();
         let added = added.to_vec();
 

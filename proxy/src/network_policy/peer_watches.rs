@@ -1,0 +1,205 @@
+//! Watches the identities of the pods that the rules of a node depend on (docs/adr/062-agents-in-large-clusters.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_typed::object::Object;
+use api_typed::pod_identity::PodIdentity;
+use client::disk_cache::{DiskCache, Priority};
+use client::params::ListParams;
+use client::{Client, ClientError, InformerFactory, ListScope, SharedInformer};
+use client_core::disk_cache::encode_list;
+use client_core::reflector::{CacheChange, Indexer};
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::{Stream, StreamExt};
+use parking_lot::Mutex;
+use proxy_core::network_policy::{IdentityScope, has_seen};
+use tokio::time::Instant;
+use tracing::warn;
+
+/// Maximum time for which the list of an additional scope delays the rules.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time for finding out whether the pods that have left a scope still exist.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Entry of all scopes in the disk cache. It replaces that of an informer of all identities, which earlier versions had.
+const ENTRY: &str = "podidentities networking.orlop.dev   ";
+
+type Pods = Indexer<PodIdentity>;
+
+/// Watches of identities, one for each scope. Dropping them ends the watches.
+pub(super) struct PeerWatches {
+    client: Client,
+    disk_cache: Option<DiskCache>,
+    watches: Mutex<BTreeMap<IdentityScope, ScopeWatch>>,
+    /// `None` before the first [`PeerWatches::read`].
+    last_read: Mutex<Option<LastRead>>,
+    sender: UnboundedSender<CacheChange<PodIdentity>>,
+    receiver: Arc<Mutex<UnboundedReceiver<CacheChange<PodIdentity>>>>,
+}
+
+#[derive(Clone)]
+struct ScopeWatch {
+    pods: SharedInformer<PodIdentity>,
+    /// Time from which the rules no longer wait for the list.
+    deadline: Instant,
+    _informers: InformerFactory,
+}
+
+#[derive(Clone, Default)]
+struct LastRead {
+    /// Pods from the disk cache, until all scopes are listed.
+    saved: Pods,
+    /// Pods of the scopes with a label selector.
+    labelled: Vec<Pods>,
+}
+
+// === impl PeerWatches ===
+
+impl PeerWatches {
+    pub fn new(client: Client, disk_cache: Option<DiskCache>) -> PeerWatches {
+        let (sender, receiver) = unbounded();
+        let receiver = Arc::new(Mutex::new(receiver));
+        PeerWatches {
+            client,
+            disk_cache,
+            watches: Mutex::default(),
+            last_read: Mutex::default(),
+            sender,
+            receiver,
+        }
+    }
+
+    /// Returns the changes of all present and future scopes. Only one stream may be read at a time.
+    pub fn changes(&self) -> impl Stream<Item = CacheChange<PodIdentity>> + use<> {
+        let receiver = self.receiver.clone();
+        futures::stream::poll_fn(move |context| receiver.lock().poll_next_unpin(context))
+    }
+
+    /// Starts the missing watches, and waits until they are listed or no server is available.
+    pub async fn listed(&self, scopes: &BTreeSet<IdentityScope>, has_deadline: bool) {
+        let watches = Vec::from_iter(scopes.iter().map(|scope| self.watch(scope)));
+        for watch in watches {
+            tokio::select! {
+                () = watch.pods.synced() => {}
+                () = self.client.servers_unavailable() => {}
+                () = tokio::time::sleep_until(watch.deadline), if has_deadline => {}
+            }
+        }
+    }
+
+    fn watch(&self, scope: &IdentityScope) -> ScopeWatch {
+        let start = || {
+            let informers = InformerFactory::new(self.client.clone());
+            let pods = informers.get(match scope.clone() {
+                IdentityScope::All => ListScope::all(),
+                IdentityScope::Namespace(name) => ListScope::namespace(name),
+                IdentityScope::Labels(labels) => {
+                    ListScope { label_selector: Some(labels), ..ListScope::all() }
+                }
+            });
+            // The task ends with the informer.
+            tokio::spawn(pods.subscribe().map(Ok).forward(self.sender.clone()));
+            ScopeWatch { pods, deadline: Instant::now() + LIST_TIMEOUT, _informers: informers }
+        };
+        self.watches.lock().entry(scope.clone()).or_insert_with(start).clone()
+    }
+
+    /// Returns the pods of this node (`own`) together with those of `scopes`, and ends other watches. Calls must not overlap.
+    ///
+    /// A peer that is missing in the result counts as deleted, and loses its connections. So the result has a pod once more
+    /// after its scope has ended, or after it has left the scope with a change of its labels.
+    pub async fn read(
+        &self,
+        scopes: &BTreeSet<IdentityScope>,
+        own: &Pods,
+        is_peer: impl Fn(&PodIdentity) -> bool,
+    ) -> Pods {
+        // The first result has no deadline, because it replaces the rules of the previous process.
+        let last = self.last_read.lock().clone();
+        self.listed(scopes, last.is_some()).await;
+        let mut listed = self.watches.lock().clone();
+        listed.retain(|_, watch| watch.pods.is_synced());
+        let mut stores = BTreeMap::from_iter(listed.iter().map(|(scope, watch)| (scope, watch.pods.store())));
+        let is_complete = scopes.iter().all(|scope| stores.contains_key(scope));
+        let mut last = match last {
+            None if !is_complete => LastRead { saved: self.load().await, labelled: Vec::new() },
+            last => last.unwrap_or_default(),
+        };
+
+        // The scopes were chosen for this state of the node's own pods.
+        let mut pods = merge(stores.values().chain([&last.saved]).collect());
+        for pod in own.iter_shared() {
+            pods.insert(pod.key(), pod);
+        }
+        let lookup = self.add_relabelled(&mut pods, &last.labelled, is_peer);
+        if !matches!(tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await, Ok(Ok(()))) {
+            warn!("cannot read pods that NetworkPolicies no longer allow, ending their connections");
+        }
+
+        // Former scopes and saved pods can have the peers of a scope that is not listed yet.
+        let is_needed =
+            |scope: &IdentityScope| scopes.contains(scope) || !is_complete && listed.contains_key(scope);
+        self.watches.lock().retain(|scope, _| is_needed(scope));
+        stores.retain(|scope, _| is_needed(scope) && matches!(scope, IdentityScope::Labels(_)));
+        last.labelled = stores.into_values().collect();
+        if is_complete && !std::mem::take(&mut last.saved).is_empty() {
+            // Ask for a result without the saved pods. This cannot fail, because `self` owns the receiver.
+            let _ = self.sender.unbounded_send(CacheChange::Synced);
+        }
+        *self.last_read.lock() = Some(last);
+
+        if let Some(cache) = &self.disk_cache {
+            let pods = pods.clone();
+            cache.save(ENTRY, Priority::Normal, move || encode_list(pods.iter().map(serde_json::to_vec)));
+        }
+        pods
+    }
+
+    /// Adds the peers of `labelled` that still exist. A watch reports a pod that no longer matches as deleted.
+    async fn add_relabelled(
+        &self,
+        pods: &mut Pods,
+        labelled: &[Pods],
+        is_peer: impl Fn(&PodIdentity) -> bool,
+    ) -> Result<(), ClientError> {
+        for pod in Vec::from_iter(labelled.iter().flat_map(Pods::iter_shared)) {
+            if pods.get(&pod.key()).is_none() && is_peer(&pod) {
+                let params = ListParams::all().fields(format!("metadata.name={}", pod.name()));
+                for found in self.client.list::<PodIdentity>(Some(pod.namespace()), &params).await?.items {
+                    pods.insert(found.key(), Arc::new(found));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the pods of the disk cache. Without them, the rules allow no pods of other nodes.
+    async fn load(&self) -> Pods {
+        let Some(cache) = &self.disk_cache else { return Pods::default() };
+        let Some(list) = cache.load(ENTRY).await else { return Pods::default() };
+        match serde_json::from_slice::<BTreeMap<String, Vec<PodIdentity>>>(&list) {
+            Ok(list) => list.into_values().flatten().collect(),
+            Err(error) => {
+                warn!(%error, "ignoring the peers of NetworkPolicies in the disk cache");
+                Pods::default()
+            }
+        }
+    }
+}
+
+/// Returns the latest version of each pod.
+fn merge(mut stores: Vec<&Pods>) -> Pods {
+    // The largest one is not copied.
+    stores.sort_by_key(|store| store.len());
+    let mut pods = stores.pop().cloned().unwrap_or_default();
+    for pod in stores.into_iter().flat_map(Pods::iter_shared) {
+        if pods.get(&pod.key()).is_none_or(|other| has_seen(pod.resource_version(), other)) {
+            pods.insert(pod.key(), pod);
+        }
+    }
+    pods
+}
+
+#[cfg(test)]
+mod tests;
