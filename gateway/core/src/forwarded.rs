@@ -130,11 +130,12 @@ fn is_punctuation(character: char) -> bool {
 /// Whether backends expect this header from a proxy. CGI, WSGI and PHP do not distinguish other punctuation from `-`.
 fn describes_original_request(name: &str) -> bool {
     let mut words = name.split(is_punctuation);
-    matches!(
-        (words.next(), words.next(), words.next()),
-        (Some("forwarded"), None, _)
-            | (Some("x"), Some("forwarded"), _)
-            | (Some("x"), Some("real"), Some("ip"))
-            | (Some("ssl"), Some("client"), Some(_))
-    )
+    match words.next() {
+        Some("forwarded") => words.next().is_none(),
+        Some("x") => {
+            matches!((words.next(), words.next()), (Some("forwarded"), _) | (Some("real"), Some("ip")))
+        }
+        Some("ssl") => words.next() == Some("client") && words.next().is_some(),
+        _ => false,
+    }
 }

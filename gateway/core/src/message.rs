@@ -157,6 +157,8 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<(HeaderValue, Uri
     let accepts_trailers = has_token(headers, &header::TE, "trailers");
     remove_hop_by_hop(headers);
     remove_matching(headers, is_misleading);
+    // Room for `CDN-Loop`, `Host` and the forwarding headers. Growing later would move more entries.
+    headers.reserve(7);
     record_pass(headers)?;
     if let Some(protocols) = protocols.flatten() {
         upgrade::set_headers(headers, protocols);
@@ -170,10 +172,10 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<(HeaderValue, Uri
     join_cookies(headers);
     let invalid_path = Failure::BadRequest("the path is malformed or ambiguous");
     // In an absolute URI, `/` can stand for an empty path.
-    let sent = if request.uri.path() == "/" && request.uri.scheme().is_some() {
-        with_path(&request.uri, "/".to_owned())
-    } else {
-        request.uri.path_and_query().cloned().map(Uri::from)
+    let sent = match (request.uri.scheme(), request.uri.path(), request.uri.query()) {
+        (Some(_), "/", None) => Some(Uri::default()),
+        (Some(_), "/", Some(_)) => with_path(&request.uri, "/".to_owned()),
+        _ => request.uri.path_and_query().cloned().map(Uri::from),
     };
     let sent = sent.ok_or(invalid_path)?;
     request.uri = match path::normalize(sent.path()).ok_or(invalid_path)? {

@@ -155,3 +155,12 @@ fn client_claims_neither_a_certificate_nor_another_scheme() {
     assert!(!text(&headers).contains("ssl") && headers["x-forwarded-port"] == "8080", "{headers:?}");
     assert_eq!(gateway.send("GET / | host: a.com:81").request.headers["x-forwarded-port"], "81");
 }
+
+#[test]
+fn empty_path_of_an_absolute_uri_is_the_root() {
+    let gateway = Fixture::http(vec![route("web", prefix("/"))]);
+    for (uri, expected) in [("http://a.com", "/"), ("http://a.com/", "/"), ("http://a.com?q", "/?q")] {
+        let handled = gateway.send(&format!("GET {uri}"));
+        assert_eq!((&*handled.outcome, &*handled.request.uri.to_string()), ("web", expected), "{uri}");
+    }
+}
