@@ -1,5 +1,6 @@
 //! One Compose project on Docker and on an Orlop server: deployments, requests and memory.
 
+pub mod build;
 mod client;
 mod engine;
 

@@ -92,6 +92,8 @@ enum Benchmark {
     },
     /// Deployments, requests and memory of a Compose project, compared with Docker. Needs root and wrk.
     Docker(docker::Arguments),
+    /// The first build of a Python application, and one after a change, compared with BuildKit. Needs root.
+    Build(docker::build::Arguments),
     /// Kubernetes' largest cluster with hollow nodes: memory, CPU per pod, latency during churn, and a restart.
     Scale(scale::Arguments),
     /// Real agents with WireGuard: what each costs the server and the other agents, also in rollouts with a NetworkPolicy.
@@ -207,6 +209,7 @@ async fn run(benchmark: Benchmark, orlop: &Orlop, report: &mut Report) -> Result
             until_signal(schedule::run(&peers, size)).await?
         }
         Benchmark::Docker(arguments) => until_signal(docker::run(orlop, arguments)).await?,
+        Benchmark::Build(arguments) => until_signal(docker::build::run(orlop, arguments)).await?,
         Benchmark::Scale(arguments) => return until_signal(scale::run(orlop, arguments, report)).await,
         Benchmark::Agents(arguments) => return until_signal(agents::run(orlop, arguments, report)).await,
         Benchmark::Churn(arguments) => return until_signal(churn::run(orlop, arguments, report)).await,
