@@ -1,5 +1,6 @@
-//! CPU time and memory of the WireGuard process, compared with the latest wireguard-go on the same hosts.
+//! Throughput, CPU time and memory of the WireGuard process, compared with the latest wireguard-go on the same hosts.
 
+use std::fmt;
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpListener};
 use std::os::unix::net::UnixStream;
@@ -47,6 +48,13 @@ struct Tunnel {
     processes: [PathBuf; 2],
 }
 
+/// Figures of one transfer of 1 GB, or their medians.
+struct Transfer {
+    /// CPU time of the processes at both ends.
+    cpu_seconds: f64,
+    gigabits_per_second: f64,
+}
+
 pub fn compare() -> Result<()> {
     let program = std::env::var(VARIABLE).with_context(|| format!("{VARIABLE} must name wireguard-go"))?;
     Plan::new("a=public b=public", &["b"]).run(|cluster| {
@@ -56,28 +64,55 @@ pub fn compare() -> Result<()> {
         std::thread::sleep(Duration::from_secs(10));
         let memory = megabytes(&processes[1])?;
         let tunnels = [Tunnel { name: "orlop", address, processes }, wireguard_go(lab, &program)?];
-        let mut times = [Vec::new(), Vec::new()];
+
+        let mut transfers = [Vec::new(), Vec::new()];
         for _ in 0..ROUNDS {
-            for (tunnel, times) in tunnels.iter().zip(&mut times) {
-                times.push(tunnel.transfer(lab)?);
+            for (tunnel, transfers) in tunnels.iter().zip(&mut transfers) {
+                transfers.push(tunnel.transfer(lab)?);
             }
         }
-        let [own, other] = times.map(|mut times| {
-            times.sort_by(f64::total_cmp);
-            times[ROUNDS / 2]
-        });
-        eprintln!("median CPU time per GB: {own:.2} s; wireguard-go: {other:.2} s. Idle: {memory:.1} MB");
-        ensure!(own <= other, "{own:.2} s of CPU time per GB, but wireguard-go needs {other:.2} s");
+
+        let [own, other] = transfers.map(|transfers| Transfer::median(&transfers));
+        let comparison = format!("{own}; wireguard-go: {other}");
+        eprintln!("medians: {comparison}. Idle: {memory:.1} MB");
+        ensure!(own.cpu_seconds <= other.cpu_seconds, "too much CPU time: {comparison}");
+        ensure!(own.gigabits_per_second >= other.gigabits_per_second, "too slow: {comparison}");
         ensure!(memory <= MAX_IDLE_MEGABYTES, "the idle process has {memory:.1} MB");
         Ok(())
     })
 }
 
+// === impl Transfer ===
+
+impl Transfer {
+    fn median(transfers: &[Transfer]) -> Transfer {
+        let median = |figure: fn(&Transfer) -> f64| {
+            let mut values: Vec<f64> = transfers.iter().map(figure).collect();
+            values.sort_by(f64::total_cmp);
+            values[values.len() / 2]
+        };
+        Transfer {
+            cpu_seconds: median(|transfer| transfer.cpu_seconds),
+            gigabits_per_second: median(|transfer| transfer.gigabits_per_second),
+        }
+    }
+}
+
+impl fmt::Display for Transfer {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "{:.2} s of CPU time per GB, {:.2} Gbit/s",
+            self.cpu_seconds, self.gigabits_per_second
+        )
+    }
+}
+
 // === impl Tunnel ===
 
 impl Tunnel {
-    /// Sends 1 GB by TCP from `b` to `a`, and returns the CPU time of both processes in seconds.
-    fn transfer(&self, lab: &Lab) -> Result<f64> {
+    /// Sends 1 GB by TCP from `b` to `a`.
+    fn transfer(&self, lab: &Lab) -> Result<Transfer> {
         let address = self.address;
         let listener = netns::within(&lab.netns("a")?, move || Ok(TcpListener::bind((address, PORT))?))?;
         let mut sender = traffic::connect(&lab.netns("b")?, address, default_timeout())?;
@@ -90,13 +125,11 @@ impl Tunnel {
         let sending = std::thread::spawn(move || (0..1000).try_for_each(|_| sender.write_all(&zeros)));
         (0..1000).try_for_each(|_| receiver.read_exact(&mut megabyte))?;
         sending.join().map_err(|_| anyhow!("the sender has panicked"))??;
-        let seconds = self.cpu_seconds()? - before;
-        eprintln!(
-            "{}: {seconds:.2} s of CPU time, {:.2} Gbit/s",
-            self.name,
-            8.0 / started.elapsed().as_secs_f64()
-        );
-        Ok(seconds)
+
+        let gigabits_per_second = 8.0 / started.elapsed().as_secs_f64();
+        let transfer = Transfer { cpu_seconds: self.cpu_seconds()? - before, gigabits_per_second };
+        eprintln!("{}: {transfer}", self.name);
+        Ok(transfer)
     }
 
     fn cpu_seconds(&self) -> Result<f64> {
