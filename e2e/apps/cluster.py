@@ -16,6 +16,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 LAB = HERE / '../networks/lab'
 CACHE = Path(os.environ.get('XDG_CACHE_HOME', Path.home() / '.cache'))
+PEBBLE = Path(os.environ.get('ORLOP_TEST_CLIENTS', HERE / '../../target/clients')) / 'pebble/pebble'
 SERVERS = ['a', 'b', 'c']
 NOBODY = 65534
 CLONE_NEWNET = 0x40000000
@@ -23,6 +24,15 @@ CLONE_NEWNET = 0x40000000
 
 def lab(*words):
     return subprocess.run([LAB, *map(str, words)], stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def base_image():
+    """Returns the archive of the examples' base image, and makes it unless it is cached."""
+    base = CACHE / 'orlop-apps/base.tar'
+    if not base.exists():
+        base.parent.mkdir(parents=True, exist_ok=True)
+        subprocess.run([HERE / 'make-base', base], check=True)
+    return base
 
 
 def eventually(check, seconds=120):

@@ -60,7 +60,11 @@ const STAGES: &[Stage] = &[
         needs: &[CONTAINERS, &[BASH, GO, IP, KUBECTL, PYTHON, SKOPEO, UNSHARE]],
         run: images,
     },
-    Stage { name: "apps", needs: &[CONTAINERS, &[DEBOOTSTRAP, GO, IP, NFT, OPENSSL, PYTHON]], run: apps },
+    Stage {
+        name: "apps",
+        needs: &[CONTAINERS, &[DEBOOTSTRAP, GO, IP, NFT, OPENSSL, PYTHON, SSHD]],
+        run: apps,
+    },
     Stage { name: "endurance", needs: &[CONTAINERS, &[GO, LOOP_DEVICES, PYTHON]], run: endurance },
     Stage {
         name: "situations",
@@ -318,7 +322,8 @@ fn images() -> Result<()> {
 
 fn apps() -> Result<()> {
     execute(&mut script("e2e/clients/prepare"))?;
-    execute(script("e2e/apps/run").arg(cargo::build_orlop("release")?))
+    let orlop = cargo::build_orlop("release")?;
+    all(["e2e/apps/run", "e2e/apps/from-bare-hosts"].map(|path| execute(script(path).arg(&orlop))))
 }
 
 /// Runs new seeds on the cores. On real hosts, runs the checked-in scripts, and then an hour of new seeds.
