@@ -1,7 +1,7 @@
 //! Loads image archives of `docker save` and OCI tools.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read};
+use std::io::{BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -212,8 +212,7 @@ pub fn image_record(
     let id = store.content.put_blob(config)?;
     let mut size = config.len() as u64;
     for layer in &layers {
-        size += tree_size(&store.layers_dir().join(layer))
-            .map_err(ImageError::io("determine the size of a layer"))?;
+        size += store.content.layer_size(layer).map_err(ImageError::io("determine the size of a layer"))?;
     }
     let layers = if layers.is_empty() { vec![EMPTY_LAYER.to_owned()] } else { layers };
     Ok(ImageRecord { id, layers, size, run: configuration.config, ..ImageRecord::default() })
@@ -226,21 +225,4 @@ fn local_tag(name: &str) -> Result<QualifiedName, ImageError> {
         return Err(ImageError::InvalidName { reference: name.to_owned(), detail: detail.to_owned() });
     }
     reference::parse(name)
-}
-
-fn tree_size(dir: &Path) -> io::Result<u64> {
-    let mut total = 0;
-    let mut pending = vec![dir.to_owned()];
-    while let Some(dir) = pending.pop() {
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            let meta = entry.metadata()?;
-            if meta.is_dir() {
-                pending.push(entry.path());
-            } else {
-                total += meta.len();
-            }
-        }
-    }
-    Ok(total)
 }

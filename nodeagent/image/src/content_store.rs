@@ -4,7 +4,7 @@
 //! New content is written to `tmp/`, synced, and then renamed. So everything outside `tmp/` is complete, even after a
 //! crash. Leftovers in `tmp/` are removed when the store is opened and no other process is adding content.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use hostfile::{Access, AtomicFile, Durability};
 use oci::Digest;
 use oci::name::HOST;
+use parking_lot::Mutex;
 
 use crate::manifest::parse_digest;
 use crate::ownership::Owner;
@@ -42,6 +43,8 @@ static SERIAL: AtomicU64 = AtomicU64::new(0);
 /// Content-addressed store of blobs and unpacked layers.
 pub struct ContentStore {
     dir: PathBuf,
+    /// Sizes of the layers that were measured, by name.
+    layer_sizes: Mutex<BTreeMap<String, u64>>,
 }
 
 /// Lock that blocks garbage collection, in this process and others, while content is being added.
@@ -88,7 +91,7 @@ impl ContentStore {
         fs::set_permissions(dir, private).map_err(ImageError::io(failed()))?;
         // The path must be absolute, because shims have a different working directory.
         let dir = dir.canonicalize().map_err(ImageError::io(failed()))?;
-        let content = ContentStore { dir: dir.clone() };
+        let content = ContentStore { dir: dir.clone(), layer_sizes: Mutex::default() };
         let lock = content.lock_file()?;
         if lock.try_lock().is_ok() {
             // No process is adding content, so these are leftovers of a crash.
@@ -187,6 +190,17 @@ impl ContentStore {
     /// Whether a layer exists and is unpacked.
     pub fn has_layer(&self, name: &str) -> bool {
         self.layers_dir().join(name).is_dir()
+    }
+
+    /// Returns the size of the files in a layer. It is measured once, because a new image shares most layers with others.
+    pub(crate) fn layer_size(&self, name: &str) -> io::Result<u64> {
+        if let Some(size) = self.layer_sizes.lock().get(name) {
+            return Ok(*size);
+        }
+
+        let size = tree_size(&self.layers_dir().join(name))?;
+        self.layer_sizes.lock().insert(name.to_owned(), size);
+        Ok(size)
     }
 
     /// Returns the path for the download of a layer. It is the same for each attempt, so that downloads can be resumed.
@@ -352,6 +366,7 @@ impl ContentStore {
                 cached.extend(record.cached_layers);
             }
         }
+        self.layer_sizes.lock().retain(|name, _| layers.contains(name));
         for entry in fs::read_dir(self.layers_dir()).map_err(ImageError::io(failed()))?.flatten() {
             if !layers.contains(&*entry.file_name().to_string_lossy()) {
                 // Rename it first, so that a partially deleted layer does not look complete.
@@ -405,6 +420,38 @@ impl ContentStore {
         };
         write().map_err(ImageError::io(format!("write {}", path.display())))
     }
+}
+
+fn tree_size(dir: &Path) -> io::Result<u64> {
+    let mut total = 0;
+    let mut pending = vec![dir.to_owned()];
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            let meta = entry.metadata()?;
+            if meta.is_dir() {
+                pending.push(entry.path());
+            } else {
+                total += meta.len();
+            }
+        }
+    }
+    Ok(total)
+}
+
+#[test]
+fn size_of_a_layer_is_remembered_until_it_is_removed() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = ContentStore::open(folder.path()).unwrap();
+    let layer = store.layers_dir().join("layer");
+    let size_with = |content: &str| {
+        fs::create_dir_all(&layer).and_then(|()| fs::write(layer.join("file"), content)).unwrap();
+        store.layer_size("layer").unwrap()
+    };
+    assert_eq!([size_with("a"), size_with("ab")], [1, 1]);
+
+    store.collect_garbage().unwrap();
+    assert_eq!(size_with("abc"), 3);
 }
 
 #[test]
