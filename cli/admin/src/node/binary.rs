@@ -1,5 +1,6 @@
 //! Executable that is installed on a host.
 
+use std::io;
 use std::path::Path;
 
 use client::Client;
@@ -16,6 +17,9 @@ use super::ssh::Shell;
 /// taken for a marker of this executable.
 const PRINT_MARKER: &str = r#"[ ! -f "$1" ] || grep -ao 'orlop-version-marke[r]:[0-9]*:[!-:<-~]*;' "$1""#;
 
+/// Size of the parts of an executable that are compressed at the same time.
+const PART_BYTES: usize = 16 << 20;
+
 /// Content of an executable for Linux.
 pub struct Binary {
     /// Its bytes.
@@ -31,6 +35,19 @@ fn machine_of(content: &[u8]) -> Option<&'static str> {
         (b"\x7fELF\x02\x01", [183, 0]) => Some("aarch64"),
         _ => None,
     }
+}
+
+/// Compresses on all cores. `gzip -d` reads the concatenated parts as one file (RFC 1952, 2.2).
+fn compress(content: &[u8]) -> io::Result<Vec<u8>> {
+    std::thread::scope(|scope| {
+        let threads = content.chunks(PART_BYTES).map(|part| scope.spawn(|| gzip::compress(part)));
+        let mut compressed = Vec::new();
+        for thread in Vec::from_iter(threads) {
+            compressed
+                .extend(thread.join().map_err(|_| io::Error::other("cannot compress the executable"))??);
+        }
+        Ok(compressed)
+    })
 }
 
 /// Fails if one of `installed`, which are names of hosts with their builds, is newer than `own`.
@@ -81,7 +98,7 @@ impl Binary {
     /// Writes the executable to `path` on the host. It is sent compressed if the host has gzip.
     pub async fn upload(&self, shell: &mut Shell, path: &str) -> Result<()> {
         let has_gzip = shell.run("command -v gzip", &[]).await?.is_success;
-        let compressed = has_gzip.then(|| gzip::compress(&self.content)).transpose()?;
+        let compressed = has_gzip.then(|| compress(&self.content)).transpose()?;
         let data = compressed.as_ref().unwrap_or(&self.content);
         let decoder = if has_gzip { "gzip -dc" } else { "cat" };
 
@@ -104,6 +121,16 @@ mod tests {
         assert!(check_newest(&build("0.10.0"), &installed).is_ok());
         let error = check_newest(&build("0.9.0"), &installed).unwrap_err().to_string();
         assert!(error.contains("server/a has Orlop 0.10.0"), "{error}");
+    }
+
+    #[test]
+    fn gzip_reads_all_parts_in_order() {
+        let content = [vec![1; PART_BYTES], vec![2; 3]].concat();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, compress(&content).unwrap()).unwrap();
+
+        let output = std::process::Command::new("gzip").arg("-dc").stdin(file.reopen().unwrap()).output();
+        assert!(output.unwrap().stdout == content);
     }
 
     #[test]
