@@ -35,8 +35,8 @@ use parking_lot::Mutex;
 use proxy_core::changes::affected_objects;
 pub use proxy_core::network_policy::LocalPod;
 use proxy_core::network_policy::{
-    GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways, MAX_SIZE_PER_NAMESPACE, PolicyInput,
-    can_affect_filter, has_listed_policies, has_seen, identity_scopes, reserved_addresses,
+    GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways, IdentityScope, MAX_SIZE_PER_NAMESPACE,
+    PolicyInput, can_affect_filter, has_listed, has_seen, identity_scopes, reserved_addresses,
 };
 use tokio::sync::{Notify, watch};
 use tracing::warn;
@@ -177,10 +177,7 @@ impl PolicyEnforcer {
             self.policies.synced().await;
             wait_until(&self.policies, |cache| {
                 let cached = cache.in_namespace(namespace);
-                has_listed_policies(
-                    (cache.resource_version(), cached),
-                    (&listed.resource_version, &listed.items),
-                )
+                has_listed((cache.resource_version(), cached), (&listed.resource_version, &listed.items))
             })
             .await;
 
@@ -190,12 +187,22 @@ impl PolicyEnforcer {
                 let latest: Pod =
                     self.client.get(Some(namespace), &pod.key.name).await.map_err(PolicyError::Read)?;
                 wait_until(&peers.pods, |cache| has_seen(cache.resource_version(), &latest)).await;
-                let scopes = identity_scopes(&self.inputs(&self.policies.store(), Some(&peers)));
-                peers.other_pods.listed(&scopes, false).await;
+                let recent = self.scopes_of(namespace, &peers).into_iter();
+                let recent = recent.map(|scope| peers.other_pods.wait_until_recent(scope, &latest));
+                futures::future::try_join_all(recent).await.map_err(PolicyError::Read)?;
             }
             Ok(reserved_addresses(&peers.pods.store(), &self.config.node_name, &pod.uid))
         })
         .await
+    }
+
+    /// Returns the watched scopes that the policies of a namespace need.
+    fn scopes_of(&self, namespace: &str, peers: &PeerCaches) -> BTreeSet<IdentityScope> {
+        let policies = self.policies.store();
+        let watched = identity_scopes(&self.inputs(&policies, Some(peers)));
+        let needed = policies.in_namespace(namespace).cloned().collect();
+        let needed = identity_scopes(&self.inputs(&needed, Some(peers)));
+        if needed.is_empty() || needed.is_subset(&watched) { needed } else { watched }
     }
 
     /// Puts the rules for a new sandbox in force, in all families. Call it after [`PolicyEnforcer::prepare`].

@@ -29,7 +29,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 pub use self::flow::{Flow, blocking_policies};
-pub use self::freshness::{has_listed_policies, has_seen};
+pub use self::freshness::{has_listed, has_seen};
 pub use self::gateways::{GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways};
 pub use self::rules::{PolicyRule, rules};
 pub use self::scopes::{IdentityScope, identity_scopes};

@@ -13,15 +13,20 @@ use client_core::disk_cache::encode_list;
 use client_core::reflector::{CacheChange, Indexer};
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::{Stream, StreamExt};
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use proxy_core::network_policy::{IdentityScope, has_seen};
+use proxy_core::network_policy::{IdentityScope, has_listed, has_seen};
 use tokio::time::Instant;
 use tracing::warn;
+
+use super::wait_until;
 
 /// Maximum time for which the list of an additional scope delays the rules.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time for finding out whether the pods that have left a scope still exist.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of such requests at the same time.
+const PARALLEL_LOOKUPS: usize = 16;
 /// Entry of all scopes in the disk cache. It replaces that of an informer of all identities, which earlier versions had.
 const ENTRY: &str = "podidentities networking.orlop.dev   ";
 
@@ -50,7 +55,7 @@ struct ScopeWatch {
 struct LastRead {
     /// Pods from the disk cache, until all scopes are listed.
     saved: Pods,
-    /// Pods of the scopes with a label selector.
+    /// Pods of the scopes with a label selector, and peers that are moving to another scope.
     labelled: Vec<Pods>,
 }
 
@@ -77,7 +82,7 @@ impl PeerWatches {
     }
 
     /// Starts the missing watches, and waits until they are listed or no server is available.
-    pub async fn listed(&self, scopes: &BTreeSet<IdentityScope>, has_deadline: bool) {
+    async fn listed(&self, scopes: &BTreeSet<IdentityScope>, has_deadline: bool) {
         let watches = Vec::from_iter(scopes.iter().map(|scope| self.watch(scope)));
         for watch in watches {
             tokio::select! {
@@ -86,6 +91,29 @@ impl PeerWatches {
                 () = tokio::time::sleep_until(watch.deadline), if has_deadline => {}
             }
         }
+    }
+
+    /// Waits until the watch of a scope has all changes that precede this version of `pod`.
+    pub async fn wait_until_recent(&self, scope: IdentityScope, pod: &Pod) -> Result<(), ClientError> {
+        let watch = self.watch(&scope);
+        watch.pods.synced().await;
+        let listed = match &scope {
+            IdentityScope::Labels(labels) => {
+                self.client.list(None, &ListParams::all().labels(labels)).await?
+            }
+            IdentityScope::Namespace(name) if name != pod.namespace() => {
+                self.client.list(Some(name), &ListParams::all()).await?
+            }
+            // These watches receive the pod itself.
+            IdentityScope::Namespace(_) | IdentityScope::All => {
+                wait_until(&watch.pods, |cache| has_seen(cache.resource_version(), pod)).await;
+                return Ok(());
+            }
+        };
+
+        let listed = (listed.resource_version.as_str(), listed.items.as_slice());
+        wait_until(&watch.pods, |cache| has_listed((cache.resource_version(), cache.iter()), listed)).await;
+        Ok(())
     }
 
     fn watch(&self, scope: &IdentityScope) -> ScopeWatch {
@@ -132,9 +160,11 @@ impl PeerWatches {
         for pod in own.iter_shared() {
             pods.insert(pod.key(), pod);
         }
-        let lookup = self.add_relabelled(&mut pods, &last.labelled, is_peer);
-        if !matches!(tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await, Ok(Ok(()))) {
-            warn!("cannot read pods that NetworkPolicies no longer allow, ending their connections");
+        let missing = last.labelled.iter().flat_map(Pods::iter_shared);
+        let missing = missing.filter(|pod| pods.get(&pod.key()).is_none() && is_peer(pod)).collect();
+        let relabelled = self.look_up(missing).await;
+        for pod in relabelled.iter().cloned() {
+            pods.insert(pod.key(), Arc::new(pod));
         }
 
         // Former scopes and saved pods can have the peers of a scope that is not listed yet.
@@ -142,9 +172,12 @@ impl PeerWatches {
             |scope: &IdentityScope| scopes.contains(scope) || !is_complete && listed.contains_key(scope);
         self.watches.lock().retain(|scope, _| is_needed(scope));
         stores.retain(|scope, _| is_needed(scope) && matches!(scope, IdentityScope::Labels(_)));
-        last.labelled = stores.into_values().collect();
-        if is_complete && !std::mem::take(&mut last.saved).is_empty() {
-            // Ask for a result without the saved pods. This cannot fail, because `self` owns the receiver.
+        // A pod that is still a peer is about to arrive in another watch.
+        let arriving = relabelled.into_iter().filter(&is_peer).collect();
+        last.labelled = stores.into_values().chain([arriving]).collect();
+        let has_saved_pods = is_complete && !std::mem::take(&mut last.saved).is_empty();
+        if has_saved_pods || !listed.keys().all(is_needed) {
+            // Ask for a result without the pods that are no longer watched. This cannot fail, because `self` owns the receiver.
             let _ = self.sender.unbounded_send(CacheChange::Synced);
         }
         *self.last_read.lock() = Some(last);
@@ -156,22 +189,20 @@ impl PeerWatches {
         pods
     }
 
-    /// Adds the peers of `labelled` that still exist. A watch reports a pod that no longer matches as deleted.
-    async fn add_relabelled(
-        &self,
-        pods: &mut Pods,
-        labelled: &[Pods],
-        is_peer: impl Fn(&PodIdentity) -> bool,
-    ) -> Result<(), ClientError> {
-        for pod in Vec::from_iter(labelled.iter().flat_map(Pods::iter_shared)) {
-            if pods.get(&pod.key()).is_none() && is_peer(&pod) {
-                let params = ListParams::all().fields(format!("metadata.name={}", pod.name()));
-                for found in self.client.list::<PodIdentity>(Some(pod.namespace()), &params).await?.items {
-                    pods.insert(found.key(), Arc::new(found));
-                }
-            }
-        }
-        Ok(())
+    /// Returns those of the pods that still exist. A watch reports a pod that no longer matches as deleted.
+    async fn look_up(&self, pods: Vec<Arc<PodIdentity>>) -> Vec<PodIdentity> {
+        let deadline = Instant::now() + LOOKUP_TIMEOUT;
+        let look_up = |pod: Arc<PodIdentity>| async move {
+            let params = ListParams::all().fields(format!("metadata.name={}", pod.name()));
+            let list = self.client.list::<PodIdentity>(Some(pod.namespace()), &params);
+            let Ok(Ok(list)) = tokio::time::timeout_at(deadline, list).await else {
+                warn!(pod = %pod.key(), "cannot read a pod that was a peer of a NetworkPolicy, ending its connections");
+                return Vec::new();
+            };
+            list.items
+        };
+        let lookups = Vec::from_iter(pods.into_iter().map(look_up));
+        futures::stream::iter(lookups).buffer_unordered(PARALLEL_LOOKUPS).concat().await
     }
 
     /// Returns the pods of the disk cache. Without them, the rules allow no pods of other nodes.

@@ -3,27 +3,27 @@
 //! Pods and policies arrive through different watches, so a node can learn of a pod before it learns of a policy that
 //! was created earlier. It therefore reads them from the API server, and waits until its caches have caught up.
 
+use std::collections::BTreeSet;
+
 use api_typed::object::Object;
-use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 /// Returns whether a cache at `cache_version` has received this version of `object`, or a later change of it.
 pub fn has_seen(cache_version: &str, object: &impl Object) -> bool {
     revision(cache_version) >= revision(object.resource_version())
 }
 
-/// Returns whether the `cached` policies of a namespace are at least as recent as the `listed` ones. Each comes with the
+/// Returns whether the `cached` objects are at least as recent as the `listed` ones. Each comes with the
 /// resource version of its collection.
 ///
 /// These two versions cannot be compared: that of a list grows with every write in the cluster, that of a cache only with
-/// the changes of policies.
-pub fn has_listed_policies<'a>(
-    (cache_version, mut cached): (&str, impl Iterator<Item = &'a NetworkPolicy>),
-    (list_version, listed): (&str, &[NetworkPolicy]),
+/// the changes of its objects.
+pub fn has_listed<'a, T: Object + 'a>(
+    (cache_version, mut cached): (&str, impl Iterator<Item = &'a T>),
+    (list_version, listed): (&str, &[T]),
 ) -> bool {
-    let was_deleted = |policy: &NetworkPolicy| {
-        has_seen(list_version, policy) && !listed.iter().any(|listed| listed.uid() == policy.uid())
-    };
-    listed.iter().all(|policy| has_seen(cache_version, policy)) && !cached.any(was_deleted)
+    let uids = BTreeSet::from_iter(listed.iter().map(Object::uid));
+    let was_deleted = |object: &T| has_seen(list_version, object) && !uids.contains(&object.uid());
+    listed.iter().all(|object| has_seen(cache_version, object)) && !cached.any(was_deleted)
 }
 
 fn revision(resource_version: &str) -> u64 {
@@ -32,6 +32,7 @@ fn revision(resource_version: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::networking::v1::NetworkPolicy;
     use serde_json::json;
 
     use super::*;
@@ -42,7 +43,7 @@ mod tests {
             let policy = |(uid, version): &(&str, u64)| json!({"metadata": {"uid": uid, "resourceVersion": version.to_string()}});
             serde_json::from_value::<Vec<NetworkPolicy>>(policies.iter().map(policy).collect()).unwrap()
         });
-        assert_eq!(has_listed_policies((cache_version, cached.iter()), ("20", &listed)), expected);
+        assert_eq!(has_listed((cache_version, cached.iter()), ("20", &listed)), expected);
     }
 
     #[test]

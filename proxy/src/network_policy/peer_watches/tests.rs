@@ -95,8 +95,9 @@ async fn read(watches: &PeerWatches, scopes: &[&str]) -> Vec<String> {
         let scope = if text.contains('=') { IdentityScope::Labels } else { IdentityScope::Namespace };
         scope((*text).to_owned())
     };
+    let is_peer = |pod: &PodIdentity| pod.label("app") != Some("other");
     settle().await;
-    let pods = watches.read(&scopes.iter().map(scope).collect(), &Pods::default(), |_| true).await;
+    let pods = watches.read(&scopes.iter().map(scope).collect(), &Pods::default(), is_peer).await;
     pods.iter().map(|pod| format!("{}={}", pod.name(), pod.label("app").unwrap())).collect()
 }
 
@@ -126,7 +127,11 @@ async fn former_scope_is_read_until_the_others_are_listed_and_once_more() {
         assert_eq!(in_time("a read after the deadline", read(&watches, &[STALLED])).await, ["a=client"]);
     }
 
+    watches.watch(&IdentityScope::Namespace("b".to_owned()));
+    settle().await;
+    while watches.changes().next().now_or_never().is_some() {}
     assert_eq!(read(&watches, &["b"]).await, ["a=client", "b=client"]);
+    assert!(watches.changes().next().now_or_never().is_some(), "another read must follow");
     assert_eq!(read(&watches, &["b"]).await, ["b=client"]);
 }
 
@@ -143,6 +148,35 @@ async fn pod_that_loses_its_label_does_not_count_as_deleted() {
     writes.send_modify(|writes| writes.extend([("a", Some("other")), ("b", None)]));
     assert_eq!(read(&watches, &["app=client"]).await, ["a=other"]);
     assert_eq!(read(&watches, &["app=client"]).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn peer_between_two_watches_is_kept() {
+    let (writes, watches) = start(None);
+    read(&watches, &["app=client"]).await;
+    writes.send_modify(|writes| writes.extend([("a", Some("admin")), ("b", None)]));
+    for _ in 0..2 {
+        assert_eq!(read(&watches, &["app=client"]).await, ["a=admin"]);
+    }
+}
+
+#[tokio::test]
+async fn new_pod_waits_for_a_watch_that_lags() {
+    let (writes, watches) = start(None);
+    let scope = IdentityScope::Namespace("a".to_owned());
+    read(&watches, &["a"]).await;
+
+    // Lists have this deletion, but no watch is woken for it.
+    writes.send_if_modified(|writes| {
+        writes.push(("a", None));
+        false
+    });
+    let pod = Pod::default();
+    let mut recent = Box::pin(watches.wait_until_recent(scope, &pod));
+    assert!(tokio::time::timeout(Duration::from_millis(100), &mut recent).await.is_err());
+
+    writes.send_modify(|_| ());
+    in_time("the deletion arrives", recent).await.unwrap();
 }
 
 #[test]
