@@ -1,4 +1,4 @@
-//! Sets `cfg(runs_clusters)`, and the environment variables with the facts that `orlop version` prints.
+//! Sets `cfg(runs_clusters)`, the order of the functions, and the variables with the facts that `orlop version` prints.
 
 use std::env;
 use std::path::Path;
@@ -14,10 +14,23 @@ fn main() {
     let is_linux = env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux");
     if is_linux && env::var_os("CARGO_FEATURE_CLUSTER").is_some() {
         println!("cargo::rustc-cfg=runs_clusters");
+        order_functions();
     }
     println!("cargo::rustc-env=ORLOP_PROFILE={}", profile().as_deref().unwrap_or("unknown"));
     println!("cargo::rustc-env=ORLOP_OPT_LEVEL={}", env::var("OPT_LEVEL").unwrap_or_default());
     println!("cargo::rustc-env=ORLOP_COMMIT={}", commit().as_deref().unwrap_or("unknown"));
+}
+
+/// Makes the linker put the functions of a running node next to each other, so that it needs fewer pages of the executable
+/// (docs/adr/086-function-order.md).
+fn order_functions() {
+    // mold and gold reject the script. With LTO it matches nothing, because it names libraries.
+    let has_other_linker = env::var("CARGO_ENCODED_RUSTFLAGS")
+        .is_ok_and(|flags| flags.contains("-fuse-ld") || flags.contains("--ld-path"));
+    if profile().as_deref() == Some("release") && !has_other_linker {
+        println!("cargo::rerun-if-changed=function-order.ld");
+        println!("cargo::rustc-link-arg-bins=-T{}/function-order.ld", env!("CARGO_MANIFEST_DIR"));
+    }
 }
 
 /// Returns the name of the profile. Cargo's variable `PROFILE` only names the one that it inherits from.
