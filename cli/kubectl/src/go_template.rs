@@ -11,6 +11,8 @@ mod functions;
 mod parse;
 mod printf;
 
+pub(crate) use printf::go_format;
+
 /// Parsed template.
 #[derive(Clone, Debug)]
 pub struct GoTemplate {

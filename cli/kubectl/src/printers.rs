@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::client_config::text_at;
 use super::discovery::qualified;
 use super::error::{Error, Result, message};
-use super::go_template::GoTemplate;
+use super::go_template::{GoTemplate, go_format};
 use super::{tabwriter, yaml};
 use crate::terminal_text::{StreamFilter, escape};
 
@@ -225,20 +225,6 @@ pub fn in_columns(columns: &[(String, Template)], value: &Value, headers: bool) 
 /// Formats a value like kubectl, which prints maps and lists in Go's format.
 fn column_text(value: &Value) -> String {
     go_format(value, |scalar| if scalar.is_null() { "<none>".to_owned() } else { json_path::text_of(scalar) })
-}
-
-/// Formats maps and lists like Go's `%v`, and all other values with `scalar`.
-pub(crate) fn go_format(value: &Value, scalar: fn(&Value) -> String) -> String {
-    let item = |item| go_format(item, scalar);
-    match value {
-        Value::Array(items) => format!("[{}]", items.iter().map(item).collect::<Vec<_>>().join(" ")),
-        Value::Object(map) => {
-            let entries: Vec<String> =
-                map.iter().map(|(key, value)| format!("{key}:{}", item(value))).collect();
-            format!("map[{}]", entries.join(" "))
-        }
-        other => scalar(other),
-    }
 }
 
 /// Writes JSON like kubectl: indented by four blanks, and with escaped HTML characters.

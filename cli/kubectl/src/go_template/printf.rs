@@ -10,12 +10,26 @@ const MAX_WIDTH: usize = 10_000;
 
 /// Formats a value like `%v`.
 pub(super) fn text_of(value: &Value) -> String {
-    crate::printers::go_format(value, |scalar| match scalar {
+    go_format(value, |scalar| match scalar {
         Value::Null => "<nil>".to_owned(),
         Value::String(text) => text.clone(),
         Value::Number(number) if number.is_f64() => number.as_f64().unwrap_or_default().to_string(),
         other => other.to_string(),
     })
+}
+
+/// Formats maps and lists like Go's `%v`, and all other values with `scalar`.
+pub(crate) fn go_format(value: &Value, scalar: fn(&Value) -> String) -> String {
+    let item = |item| go_format(item, scalar);
+    match value {
+        Value::Array(items) => format!("[{}]", items.iter().map(item).collect::<Vec<_>>().join(" ")),
+        Value::Object(map) => {
+            let entries: Vec<String> =
+                map.iter().map(|(key, value)| format!("{key}:{}", item(value))).collect();
+            format!("map[{}]", entries.join(" "))
+        }
+        other => scalar(other),
+    }
 }
 
 /// Formats values like `fmt.Sprintf`. As in Go, a mistake in the format is marked with `%!` in the result.
