@@ -43,7 +43,7 @@ pub struct Arguments {
     /// Time from the last join until a measurement. An agent closes the connections of its start within 40 seconds.
     #[arg(long, default_value_t = 28)]
     settle_seconds: u64,
-    /// Duration of a measurement. WireGuard probes the path through the server every 15 seconds.
+    /// Duration of a measurement.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
 }
