@@ -72,8 +72,11 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             }
         }
         report_deleted_files(&node);
-        if is_retry {
+        // Without a report, a new node can take no replica and no moved volume.
+        if is_retry || node.own_node().is_some_and(|cached| Space::of(&cached).is_none()) {
             report_space(&node).await;
+        }
+        if is_retry {
             retry_at = Instant::now() + RETRY_INTERVAL;
         }
         loop {
