@@ -218,6 +218,7 @@ impl Group<'_> {
             None => Some("the node does not exist"),
             Some(_) if !nodes.is_ready(name) => Some("the node is not ready"),
             Some(_) if nodes.is_cordoned(name) => Some("the node is cordoned"),
+            Some(node) if Space::of(node).is_none() => Some("the node has not reported its free space"),
             Some(node) if self.remaining_bytes(nodes, node).is_none() => Some("the node has no room"),
             Some(node) if !self.pods().iter().all(|pod| can_run(pod, node)) => {
                 Some("the pods cannot run on the node")

@@ -215,6 +215,17 @@ fn switchover_moves_the_replica_first_and_waits_for_the_last_cut() {
 }
 
 #[test]
+fn refusal_tells_a_full_node_from_one_whose_space_is_unknown() {
+    let full = encode(&Space { capacity_bytes: 1 << 30, available_bytes: 0 });
+    for (space, reason) in [(full, "has no room"), (Value::Null, "has not reported its free space")] {
+        let mut it = Fixture::new(&["v"]);
+        it.patch("nodes", "c", json!({"metadata": {"annotations": {SPACE: space}}}));
+        it.request(json!({"to": "c"}));
+        assert!(it.last_event().contains(reason), "{}", it.last_event());
+    }
+}
+
+#[test]
 fn drain_switches_over_and_a_failed_target_gives_the_volume_back() {
     let mut it = Fixture::new(&["v"]);
     it.patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
