@@ -28,7 +28,7 @@ use crate::framework::write::{ObjectRef, PatchType, Precondition, Propagation};
 use crate::workloads::job::finished_condition;
 
 /// Seconds after its creation in which a pod that does not run yet is expected to.
-const START_SECONDS: i64 = 60;
+pub(super) const START_SECONDS: i64 = 60;
 
 /// Job of a run.
 enum Found<'a> {

@@ -225,7 +225,8 @@ impl Phases<'_> {
                     observed_from,
                     plan,
                 );
-                if is_pruned && self.rollout.is_ready() && !is_failing && is_observed {
+                let is_settled = self.rollout.is_ready() && !self.has_starting_worker(plan);
+                if is_pruned && is_settled && !is_failing && is_observed {
                     let last = set_phase(status, Phase::Succeeded)?;
                     last.message = self.warnings(warning);
                     status.revisions.iter_mut().for_each(|revision| revision.started_with_data.clear());
@@ -233,6 +234,17 @@ impl Phases<'_> {
             }
         }
         None
+    }
+
+    /// Returns whether a Job that may run forever has not had the time to become ready. While a server is stopped, the
+    /// revision is ready without it.
+    fn has_starting_worker(&self, plan: &mut Plan) -> bool {
+        self.rollout.workloads.iter().any(|it| {
+            let deadline = after(self.time(it.status.started_at.as_ref()), jobs::START_SECONDS);
+            it.workload.may_run_forever()
+                && it.status.state == WorkloadState::Progressing
+                && !plan.is_due(deadline, self.view.now)
+        })
     }
 
     /// Returns what is wrong with a revision that succeeds.
