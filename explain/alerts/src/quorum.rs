@@ -3,10 +3,9 @@
 
 use explain_core::alerts::state::State;
 use explain_core::alerts::{Alerter, INTERVAL};
-use explain_types::Finding;
 use explain_types::alerts::config::Config;
 use explain_types::review::{Answer, Problem};
-use explain_types::servers::Members;
+use explain_types::servers::{Members, NO_QUORUM};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -59,7 +58,7 @@ async fn follow_outage(server: &dyn Server, mut secret: Secret) {
         let members = server.members().await;
         let is_sender =
             !alerter.is_idle() || members.reachable().next().is_some_and(|it| it.id == server.id());
-        let problems = members.outage().filter(|_| is_sender).map(problem).into_iter().collect();
+        let problems = problem(&members).filter(|_| is_sender).into_iter().collect();
         alerter.observe(Ok(&Answer { problems, ..Answer::default() }), INTERVAL, Timestamp::now());
 
         for (delivery, error) in transport.send(alerter.deliveries(Timestamp::now())).await {
@@ -76,6 +75,46 @@ async fn follow_outage(server: &dyn Server, mut secret: Secret) {
     }
 }
 
-fn problem(cause: Finding) -> Problem {
-    Problem { verdict: cause.verdict, source: cause.object.clone(), cause, ..Problem::default() }
+/// Returns the outage that this server sees; `None` if it sees a quorum and a leader.
+fn problem(members: &Members) -> Option<Problem> {
+    let mut cause = members.outage()?;
+
+    // A removed server that reaches no other one cannot learn of its removal. Recovering it would make a second cluster.
+    if let [only] = Vec::from_iter(members.reachable())[..]
+        && let Some(fix) = cause.fixes.first_mut().filter(|_| cause.reason == NO_QUORUM)
+    {
+        let name = &only.name;
+        fix.summary = format!(
+            "if {name} was removed while it was off, turn its host off again; otherwise {}",
+            fix.summary
+        );
+    }
+    Some(Problem { verdict: cause.verdict, source: cause.object.clone(), cause, ..Problem::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the advice for five voters, of which the first `reachable` answer.
+    fn advice(reachable: u64) -> String {
+        let member = |id: u64| {
+            json!({"id": id, "name": format!("s{id}"), "address": "", "role": "voter", "leader": false,
+                "appliedIndex": (id <= reachable).then_some(1)})
+        };
+        let members = serde_json::from_value(json!({"list": Vec::from_iter((1..=5).map(member))})).unwrap();
+        problem(&members).unwrap().cause.fixes.remove(0).summary
+    }
+
+    #[test]
+    fn only_a_server_that_is_alone_may_have_been_removed() {
+        assert!(
+            advice(1).starts_with(
+                "if s1 was removed while it was off, turn its host off again; otherwise start s2"
+            )
+        );
+        assert!(advice(2).starts_with("start s3, s4, s5"));
+    }
 }
