@@ -51,6 +51,8 @@ class Host:
     is_up: bool = True
     # Whether it was removed from the cluster while it was off.
     is_retired: bool = False
+    # Whether it was a server when it was retired.
+    was_server: bool = False
 
 
 def sites(hosts):

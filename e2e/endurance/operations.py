@@ -119,8 +119,10 @@ def read_removal_plan(team, command):
 
 def give_up_host(team, name):
     """Records that a host which is off has been taken out of the cluster."""
-    team.cluster.hosts[name].role = None
-    team.cluster.hosts[name].is_retired = True
+    host = team.cluster.hosts[name]
+    host.was_server = host.role == 'server'
+    host.role = None
+    host.is_retired = True
     team.cluster.update_dns()
     faults.end_absence(team)
 

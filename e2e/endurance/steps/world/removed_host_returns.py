@@ -1,6 +1,9 @@
 """A host that was given up and removed starts again. It must not become part of the cluster, or do harm."""
 import time
 
+from checkers import alarm
+from history import wait_until
+
 WEIGHT = 6
 # Its agent tries all servers within this time.
 SECONDS = 15
@@ -19,3 +22,19 @@ def run(team):
     host.is_up = True
     team.network.lab('power', host.name, 'on')
     time.sleep(SECONDS)
+    if host.was_server:
+        follow_alert(team, host)
+
+
+def follow_alert(team, host):
+    """A server that reaches no other one cannot learn of its removal. Its alert must say so."""
+    def find():
+        advice = f'if {host.name} was removed while it was off, turn its host off again'
+        return next((alert for alert in alarm.firing(team) if advice in alert['text']), None)
+
+    team.history.add_problem(f'the removed server {host.name} runs')
+    if alert := wait_until(find, alarm.ALERT_SECONDS):
+        host.is_up = False
+        team.network.lab('power', host.name, 'off')
+        # The server that has sent it cannot end it.
+        team.provider.alerts.append({**alert, 'status': 'resolved'})
