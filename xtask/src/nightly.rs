@@ -352,9 +352,9 @@ fn trials() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let kubectl = programs::kubectl().context("kubectl is not installed")?;
 
-    execute(&mut script("e2e/clients/prepare-kubelet"))?;
-    let kubelet = programs::clients_dir().join("kubelet/bin");
-    let path = std::env::join_paths(programs::search_path().into_iter().chain([kubelet]))?;
+    execute(&mut script("e2e/clients/prepare-trials"))?;
+    let prepared = programs::clients_dir().join("trials/bin");
+    let path = std::env::join_paths(programs::search_path().into_iter().chain([prepared]))?;
 
     let run = |flags: &[&str]| {
         let mut run = script("e2e/trials/run");
