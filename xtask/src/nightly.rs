@@ -93,7 +93,8 @@ const NODE_ADD: &str = "e2e/vm/node-add";
 /// Script that shares and moves volumes, in the virtual machine.
 const SHARED_VOLUMES: &str = "e2e/vm/shared-volumes";
 /// Trials with time limits, which need an idle host.
-const TIMED_TRIALS: &str = "replicas/drain,replicas/fencing,replicas/pgbench,replicas/power-cuts";
+const TIMED_TRIALS: &str =
+    "apps/fifty-releases,replicas/drain,replicas/fencing,replicas/pgbench,replicas/power-cuts";
 
 /// Subcommands of `cargo benchmark`.
 const BENCHMARKS: &[&str] = &[
