@@ -5,7 +5,7 @@
 //! dictionary. It is fast to create, and works for any content.
 
 use bytes::Bytes;
-use lz4_flex::block::{compress_with_dict, decompress_with_dict};
+use lz4_flex::block::{compress_into_with_dict, decompress_with_dict, get_maximum_output_size};
 
 /// Maximum size of both values: the window of LZ4. For larger values, a delta takes long and saves little.
 const MAX_VALUE_BYTES: usize = 64 << 10;
@@ -26,8 +26,12 @@ impl Delta {
             return None;
         }
         let length = u32::try_from(value.len()).ok()?;
-        let block = compress_with_dict(value, base);
-        (block.len() < value.len() / 2).then(|| Self { block: block.into(), length })
+
+        // The block is copied. Shrinking the buffer would leave a gap after each delta, which glibc's allocator keeps
+        // for as long as the delta lives.
+        let mut buffer = vec![0; get_maximum_output_size(value.len())];
+        let size = compress_into_with_dict(value, &mut buffer, base).ok()?;
+        (size < value.len() / 2).then(|| Self { block: buffer[..size].into(), length })
     }
 
     /// Restores the value, or returns `None` if the delta was made from another base.
