@@ -136,10 +136,11 @@ impl ClusterState {
             return NodeEvent { node: Arc::from(name), changes: ClusterEvents::none() };
         };
         let orphaned: Vec<ObjectKey> = self.slots[index].pods.iter().map(|pod| pod.key.clone()).collect();
-        for key in &orphaned {
-            self.detach(key);
+        for key in orphaned {
+            self.detach(&key);
+            self.pods_without_node.entry(Arc::clone(&name)).or_default().insert(key);
         }
-        self.pods_without_node.entry(Arc::clone(&name)).or_default().extend(orphaned);
+
         let old = std::mem::take(&mut self.slots[index]);
         self.images.change(index, &old.info.images, &BTreeMap::new());
         self.topologies.set(index, None);
@@ -290,5 +291,21 @@ impl ImageStates {
                 self.sizes.remove(name);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removed_node_without_pods_is_forgotten() {
+        let mut cluster = ClusterState::default();
+        let name: Arc<str> = Arc::from("node-1");
+
+        cluster.set_node_info(NodeInfo { name: Arc::clone(&name), ..NodeInfo::default() });
+        cluster.remove_node(&name);
+
+        assert_eq!(Arc::strong_count(&name), 1, "{cluster:?}");
     }
 }
