@@ -235,6 +235,7 @@ fn run_with_log(
     filter: &str,
     format: LogFormat,
 ) -> anyhow::Result<ExitCode> {
+    memory::set_trim_threshold();
     logging::start(filter, format);
     resource_limits::raise();
     // A failure matters only on a host with pods, whose agent reports it.
@@ -243,7 +244,7 @@ fn run_with_log(
     let result = runtime.block_on(async {
         tokio::select! {
             result = task => result,
-            never = memory::release_when_idle() => match never {},
+            never = memory::release_periodically() => match never {},
         }
     });
     // Do not wait longer for blocking threads, for example those that read stdin.

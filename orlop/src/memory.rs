@@ -1,4 +1,4 @@
-//! Keeps the memory of an idle process low, with either allocator (docs/adr/063-idle-servers.md).
+//! Returns unused memory to the kernel, with either allocator (docs/adr/063-idle-servers.md).
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,6 +18,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_CPU_TIME: Duration = Duration::from_millis(100);
 /// Minimum CPU time between two releases. Less work leaves little to release.
 const MIN_CPU_TIME_BETWEEN_RELEASES: Duration = Duration::from_millis(250);
+/// Number of checks after which a process that is never idle releases memory too. With glibc, each arena would otherwise
+/// stay at the largest size that it ever had.
+const MAX_BUSY_CHECKS: u32 = 12;
 /// Maximum time for which workers wait for each other during a release.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(10);
 /// Time after which an unused blocking thread exits. Threads take turns, so with tokio's 10 seconds the periodic checks of
@@ -29,6 +32,7 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(3);
 struct ReleaseSchedule {
     checked_at: Duration,
     released_at: Option<Duration>,
+    busy_checks: u32,
 }
 
 /// Returns a builder of a runtime with this many worker threads.
@@ -40,9 +44,20 @@ pub fn runtime_builder(workers: usize) -> Builder {
     builder
 }
 
-/// Releases memory whenever the process has become idle. An allocator does that only while it is used: the caches of
-/// sleeping threads and the pages that were freed last would stay.
-pub async fn release_when_idle() -> Infallible {
+/// Limits the unused memory at the end of each of glibc's arenas, which [`release`] cannot return.
+///
+/// By default, freeing one large buffer raises that limit for good, to twice its size (mallopt(3), `M_MMAP_THRESHOLD`).
+pub fn set_trim_threshold() {
+    #[cfg(target_env = "gnu")]
+    for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
+        // SAFETY: the function has no preconditions. After an error, the default stays.
+        unsafe { libc::mallopt(parameter, 1024 * 1024) };
+    }
+}
+
+/// Releases memory whenever the process has become idle, and once a minute under load. An allocator does that only while
+/// it is used: the caches of sleeping threads and the pages that were freed last would stay.
+pub async fn release_periodically() -> Infallible {
     let mut schedule = ReleaseSchedule::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -103,10 +118,14 @@ impl ReleaseSchedule {
     /// Returns whether to release memory now. Must be called once per [`CHECK_INTERVAL`].
     fn is_due(&mut self, cpu_time: Duration) -> bool {
         let previous = std::mem::replace(&mut self.checked_at, cpu_time);
-        let is_due = cpu_time.saturating_sub(previous) < IDLE_CPU_TIME
+        let is_idle = cpu_time.saturating_sub(previous) < IDLE_CPU_TIME;
+        self.busy_checks += u32::from(!is_idle);
+
+        let is_due = (is_idle || self.busy_checks >= MAX_BUSY_CHECKS)
             && self.released_at.is_none_or(|at| cpu_time >= at + MIN_CPU_TIME_BETWEEN_RELEASES);
         if is_due {
             self.released_at = Some(cpu_time);
+            self.busy_checks = 0;
         }
         is_due
     }
@@ -124,6 +143,14 @@ mod tests {
         let due =
             [150, 160, 170, 3000, 6000, 6010, 6020].map(|ms| schedule.is_due(Duration::from_millis(ms)));
         assert_eq!(due, [false, true, false, false, false, true, false]);
+    }
+
+    #[test]
+    fn busy_process_releases_memory_once_a_minute() {
+        let mut schedule = ReleaseSchedule::default();
+        let checks = (1..=30).map(|number| CHECK_INTERVAL * number);
+        let releases: Vec<u64> = checks.filter(|at| schedule.is_due(*at)).map(|at| at.as_secs()).collect();
+        assert_eq!(releases, [60, 120]);
     }
 
     #[test]
