@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::report::Row;
 
+/// Minimum ratio to an earlier binary, in every row.
+const NO_REGRESSION: f64 = 0.95;
+
 /// Role of a server in a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
@@ -111,7 +114,7 @@ fn ratio_row(measurement: &Measurement, orlop: &[f64], role: Role, other: Option
     let ratio =
         |(orlop, other): (&f64, f64)| if better == Better::Higher { orlop / other } else { other / orlop };
     let ratios: Vec<f64> = orlop.iter().zip(other).map(ratio).collect();
-    let row = match target {
+    let row = match target.or((role == Role::Earlier).then_some(NO_REGRESSION)) {
         Some(least) => Row::at_least(what, median(&ratios), least, "×"),
         None => Row::plain(what, median(&ratios), "×"),
     };
@@ -166,5 +169,15 @@ mod tests {
         ];
         assert_eq!(actual, expected);
         assert_eq!(median(&[4.0, 1.0]), 2.5);
+    }
+
+    #[test]
+    fn row_that_is_worse_than_with_an_earlier_binary_misses_its_target() {
+        let round = |memory| vec![vec![Measurement::cost("memory", memory, "MB")]];
+        let is_reached = |memory| {
+            let all = Rounds::from([(Role::Orlop, round(memory)), (Role::Earlier, round(100.0))]);
+            Some(rows(&all).pop()?.target?.reached)
+        };
+        assert_eq!([104.0, 106.0].map(is_reached), [Some(true), Some(false)]);
     }
 }

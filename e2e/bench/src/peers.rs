@@ -24,7 +24,7 @@ pub struct PeerArguments {
     /// Do not measure Kubernetes.
     #[arg(long, conflicts_with = "kubernetes")]
     no_kubernetes: bool,
-    /// Also measure this `orlop` binary of an earlier commit. The target for it refers to commit a289f4e3.
+    /// Also measure this `orlop` binary of an earlier commit. No row should be more than 5 % worse than with it.
     #[arg(long, value_name = "FILE")]
     earlier: Option<PathBuf>,
 }

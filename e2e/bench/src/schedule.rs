@@ -87,7 +87,7 @@ async fn bind(server: &Server, size: Size) -> Result<Vec<Measurement>> {
     let load = format!("{} pods on {} nodes", size.pods, size.nodes);
     let rate = bound as f64 / elapsed.as_secs_f64();
     Ok(vec![
-        Measurement::rate(format!("binding {load}"), rate, "pods/s").with(&[(Role::Earlier, 1.5)], true),
+        Measurement::rate(format!("binding {load}"), rate, "pods/s").with(&[], true),
         Measurement::detail("… bound in time", bound as f64, "pods"),
         Measurement::cost("… CPU of the server", cpu_ms, "ms each"),
         Measurement::cost(format!("memory, {load}"), memory.pss, "MB")
