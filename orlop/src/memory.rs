@@ -154,6 +154,21 @@ mod tests {
     }
 
     #[test]
+    #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
+    fn freed_buffer_does_not_move_later_ones_into_an_arena() {
+        const SIZE: usize = 24 * 1024 * 1024;
+        let allocate = |size| std::hint::black_box(Vec::<u8>::with_capacity(size));
+        set_trim_threshold();
+
+        drop(allocate(SIZE + SIZE / 4));
+        let _buffer = allocate(SIZE);
+
+        // SAFETY: the function has no preconditions.
+        let mapped_bytes = unsafe { libc::mallinfo() }.hblkhd;
+        assert!(usize::try_from(mapped_bytes).unwrap() >= SIZE);
+    }
+
+    #[test]
     fn release_reaches_every_worker() {
         let runtime = runtime_builder(16).build().unwrap();
         let (sender, threads) = std::sync::mpsc::channel();
