@@ -450,6 +450,14 @@ mod tests {
     }
 
     #[test]
+    fn each_stage_can_be_installed() {
+        let script = std::fs::read_to_string(sources::root().join(".ci/install")).unwrap();
+        for stage in STAGES {
+            assert!(script.contains(&format!("\n{})", stage.name)), ".ci/install lacks {}", stage.name);
+        }
+    }
+
+    #[test]
     fn failed_step_fails_the_stage_but_later_steps_run() {
         let error = all(["false", "true", "no-such-program"].map(|name| execute(&mut Command::new(name))));
         let error = error.unwrap_err().to_string();
