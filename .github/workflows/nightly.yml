@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [conformance, gateway-api, certificates, vm, node-add, simulator, load, operations, networks, backups, images, apps, endurance, situations, trials, web, fuzz, build-stats, benchmarks]
+        stage: [conformance, gateway-api, certificates, vm, node-add, simulator, load, operations, networks, backups, images, apps, endurance, situations, trials, web, fuzz, build-stats, benchmarks, churn]
         include:
           # The virtual machine is made of the packages of its host, which must be Debian.
           - {stage: vm, container: "rust:bookworm"}

@@ -84,6 +84,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "build-stats", needs: &[], run: || no_violations(build_stats::run(&[])?) },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
+    Stage { name: "churn", needs: &[&[MAKE]], run: churn },
 ];
 
 /// Test of the gateway's memory limit, which runs on the host and in the virtual machine.
@@ -389,6 +390,12 @@ fn benchmarks() -> Result<()> {
     let explain = execute(explain.args(["--", "--ignored", "--nocapture", "large_cluster"]));
     let benchmarks = BENCHMARKS.iter().map(|name| execute(&mut cargo::command(&["benchmark", name])));
     all(benchmarks.chain([scheduler, explain]))
+}
+
+/// Checks that a server levels off with glibc's allocator. The other benchmarks measure the binary with jemalloc.
+fn churn() -> Result<()> {
+    let orlop = cargo::build_orlop("release")?;
+    execute(&mut cargo::command(&["benchmark", "--orlop", &orlop, "churn", "--duration", "3h"]))
 }
 
 // === steps ===

@@ -45,7 +45,7 @@ pub struct Arguments {
     interval: SignedDuration,
 }
 
-/// Runs the benchmark. Fails if a request fails, or the controllers do not finish the work of a cycle.
+/// Runs the benchmark. Fails if a request fails, the controllers do not finish the work of a cycle, or a target is missed.
 pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Result<()> {
     let Arguments { duration, interval } = arguments;
     ensure!(duration.is_positive() && interval.is_positive(), "--duration and --interval must be positive");
@@ -79,6 +79,9 @@ pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Re
             None => Row::note("… levels off", "unknown: the run is too short"),
         });
     }
+
+    let mut targets = report.rows.iter().filter_map(|row| row.target.as_ref());
+    ensure!(targets.all(|target| target.reached), "the server has not leveled off at the planned rate");
     Ok(())
 }
 
