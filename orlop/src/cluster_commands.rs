@@ -151,8 +151,9 @@ impl ClusterCommand {
             Self::Reset(arguments) => reset::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Doctor(arguments) => Ok(doctor::run(&arguments)),
             Self::Demo => {
-                let threads = ThreadArgs::from_environment()?.apply(ProcessRole::ControlPlane);
-                run_with_log(demo::run(), threads, "error", LogFormat::from_environment()?)
+                let threads = ThreadArgs::from_environment()?;
+                let format = LogFormat::from_environment()?;
+                run_with_log(demo::run(), threads, ProcessRole::ControlPlane, "error", format)
             }
         }
     }
@@ -218,24 +219,30 @@ impl<A: Args> Daemon<A> {
     fn run(self, daemon: fn(A) -> Task<()>, role: ProcessRole, filter: &str) -> anyhow::Result<ExitCode> {
         let Daemon { arguments, logging, threads } = self;
         let task = Box::pin(daemon(arguments).map_ok(|()| true));
-        run_with_log(task, threads.apply(role), filter, logging.logging_format)
+        run_with_log(task, threads, role, filter, logging.logging_format)
     }
 }
 
 /// Runs a server or an agent whose parent passes the settings of log and threads in the environment.
 fn run_child(daemon: Task<()>, role: ProcessRole) -> anyhow::Result<ExitCode> {
-    let threads = ThreadArgs::from_environment()?.apply(role);
-    run_with_log(Box::pin(daemon.map_ok(|()| true)), threads, "warn", LogFormat::from_environment()?)
+    let threads = ThreadArgs::from_environment()?;
+    run_with_log(Box::pin(daemon.map_ok(|()| true)), threads, role, "warn", LogFormat::from_environment()?)
 }
 
 /// Runs a task with a log on stderr. The task returns whether it succeeded. `filter` is the default of `ORLOP_LOG`.
 fn run_with_log(
     task: Task<bool>,
-    threads: usize,
+    threads: ThreadArgs,
+    role: ProcessRole,
     filter: &str,
     format: LogFormat,
 ) -> anyhow::Result<ExitCode> {
-    memory::set_trim_threshold();
+    let threads = threads.apply(role);
+    // An agent would map a new buffer for each message with data of a volume.
+    if role == ProcessRole::ControlPlane {
+        memory::set_glibc_thresholds();
+    }
+
     logging::start(filter, format);
     resource_limits::raise();
     // A failure matters only on a host with pods, whose agent reports it.

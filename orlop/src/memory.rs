@@ -46,8 +46,8 @@ pub fn runtime_builder(workers: usize) -> Builder {
 
 /// Limits the unused memory at the end of each of glibc's arenas, which [`release`] cannot return.
 ///
-/// By default, freeing one large buffer raises that limit for good, to twice its size (mallopt(3), `M_MMAP_THRESHOLD`).
-pub fn set_trim_threshold() {
+/// By default, freeing one large buffer permanently raises that limit to twice its size (mallopt(3), `M_MMAP_THRESHOLD`).
+pub fn set_glibc_thresholds() {
     #[cfg(target_env = "gnu")]
     for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
         // SAFETY: the function has no preconditions. After an error, the default stays.
@@ -55,15 +55,17 @@ pub fn set_trim_threshold() {
     }
 }
 
-/// Releases memory whenever the process has become idle, and once a minute under load. An allocator does that only while
-/// it is used: the caches of sleeping threads and the pages that were freed last would stay.
+/// Releases memory whenever the process has become idle: the caches of sleeping threads and the pages that were freed last
+/// would otherwise stay. Without jemalloc, which needs no help under load, a busy process does so once a minute.
 pub async fn release_periodically() -> Infallible {
     let mut schedule = ReleaseSchedule::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         if cpu_time().is_some_and(|cpu_time| schedule.is_due(cpu_time)) {
-            run_on_workers(flush_thread_cache, WORKER_TIMEOUT).await;
-            flush_thread_cache();
+            if cfg!(feature = "jemalloc") {
+                run_on_workers(flush_thread_cache, WORKER_TIMEOUT).await;
+                flush_thread_cache();
+            }
             release();
         }
     }
@@ -119,7 +121,7 @@ impl ReleaseSchedule {
     fn is_due(&mut self, cpu_time: Duration) -> bool {
         let previous = std::mem::replace(&mut self.checked_at, cpu_time);
         let is_idle = cpu_time.saturating_sub(previous) < IDLE_CPU_TIME;
-        self.busy_checks += u32::from(!is_idle);
+        self.busy_checks += u32::from(!is_idle && cfg!(not(feature = "jemalloc")));
 
         let is_due = (is_idle || self.busy_checks >= MAX_BUSY_CHECKS)
             && self.released_at.is_none_or(|at| cpu_time >= at + MIN_CPU_TIME_BETWEEN_RELEASES);
@@ -146,6 +148,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(not(feature = "jemalloc"))]
     fn busy_process_releases_memory_once_a_minute() {
         let mut schedule = ReleaseSchedule::default();
         let checks = (1..=30).map(|number| CHECK_INTERVAL * number);
@@ -158,7 +161,7 @@ mod tests {
     fn freed_buffer_does_not_move_later_ones_into_an_arena() {
         const SIZE: usize = 24 * 1024 * 1024;
         let allocate = |size| std::hint::black_box(Vec::<u8>::with_capacity(size));
-        set_trim_threshold();
+        set_glibc_thresholds();
 
         drop(allocate(SIZE + SIZE / 4));
         let _buffer = allocate(SIZE);
