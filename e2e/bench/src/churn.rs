@@ -81,7 +81,7 @@ pub async fn run(orlop: &Orlop, arguments: Arguments, report: &mut Report) -> Re
     }
 
     let mut targets = report.rows.iter().filter_map(|row| row.target.as_ref());
-    ensure!(targets.all(|target| target.reached), "the server has not leveled off at the planned rate");
+    ensure!(targets.all(|target| target.reached), "a target was missed; the table shows which");
     Ok(())
 }
 
