@@ -119,9 +119,13 @@ async fn node_after_reconnect(
     for is_heard in [false, true] {
         acks.wait_for(|acks| (acks.reach() != HeartbeatReach::NoServer) == is_heard).await.ok()?;
     }
-    let request = node.client.get::<core::Node>(None, &node.config.node_name);
     // Error ignored: the watch delivers the Node later.
-    with_timeout(REQUEST_TIMEOUT, request).await.ok().map(Arc::new)
+    stored_node(node).await.ok().map(Arc::new)
+}
+
+/// Reads the Node from a server instead of the cache.
+pub(crate) async fn stored_node(node: &KubeletContext) -> Result<core::Node, client::ClientError> {
+    with_timeout(REQUEST_TIMEOUT, node.client.get(None, &node.config.node_name)).await
 }
 
 /// Updates the extended resources in `capacity` and `allocatable`.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api_typed::component;
 use api_typed::object::Object as _;
 use client::core::reflector::CacheChange;
 use client::{ListScope, SharedInformer};
@@ -24,6 +25,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::context::{KubeletContext, until_listed};
 use crate::executor::{NodePods, PodActionExecutor, clean_up_pod, empty_runtime_status, release};
 use crate::history::NodeHistory;
+use crate::node_status::stored_node;
 use crate::pod_worker::PodHandle;
 use crate::replication::Replication;
 
@@ -134,9 +136,9 @@ impl PodManager {
                     // Apply all waiting changes first, so that one relist serves them all.
                     let mut new_uids = BTreeSet::new();
                     let mut is_complete = false;
-                    self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete);
+                    self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete).await;
                     while let Some(change) = changes.try_next() {
-                        self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete);
+                        self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete).await;
                     }
                     if is_complete && pods.is_restored() {
                         new_uids.extend(self.run_saved_pods(pods).await);
@@ -145,7 +147,7 @@ impl PodManager {
                     if is_complete && !synced && !pods.is_restored() {
                         // The first list may have ended only now. All its changes are waiting then.
                         while let Some(change) = changes.try_next() {
-                            self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete);
+                            self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete).await;
                         }
                         synced = true;
                         // Orphaned pods can be detected only after the first complete list from the API.
@@ -181,7 +183,7 @@ impl PodManager {
         sandboxes.into_iter().map(|it| it.pod_uid).collect()
     }
 
-    fn apply(
+    async fn apply(
         &self,
         change: CacheChange<Pod>,
         sandbox_uids: &BTreeSet<String>,
@@ -202,8 +204,10 @@ impl PodManager {
                     return handle.send(PodEvent::PodUpdated(new));
                 }
 
+                let rejection = self.admit(&new).await.err();
+                self.add(new, &uid, rejection);
+
                 // A new pod needs a relist only if it already has a sandbox.
-                self.add(new, &uid);
                 if sandbox_uids.contains(&uid) {
                     new_uids.insert(uid);
                 } else if let Some(handle) = self.workers().get(&uid) {
@@ -213,8 +217,7 @@ impl PodManager {
         }
     }
 
-    fn add(&self, new: Arc<Pod>, uid: &str) {
-        let rejection = self.admit(&new).err();
+    fn add(&self, new: Arc<Pod>, uid: &str, rejection: Option<admission::AdmitRejection>) {
         let is_saved = is_saved(&new);
         let machine = PodStateMachine::new(new, self.node.settings.clone(), Timestamp::now());
         let machine = if is_saved { machine.unconfirmed() } else { machine };
@@ -243,9 +246,9 @@ impl PodManager {
         }
     }
 
-    fn admit(&self, new: &Pod) -> Result<(), admission::AdmitRejection> {
+    async fn admit(&self, new: &Pod) -> Result<(), admission::AdmitRejection> {
         let has_started = pod::status(new).start_time.is_some() || new.is_terminating();
-        if has_started || pod::is_terminal(new) || is_saved(new) {
+        if has_started || pod::is_terminal(new) {
             return Ok(());
         }
 
@@ -258,11 +261,34 @@ impl PodManager {
             });
         }
 
-        // Check that the pod fits beside the others.
-        let Some(own_node) = self.node.own_node() else { return Ok(()) };
-        let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
-        let others = others.iter().map(Arc::as_ref).filter(|it| !pod::is_terminal(it));
-        admission::admit(new, &own_node, &node_status::allocatable(&self.node.machine), others)
+        let Some(mut own_node) = self.node.own_node() else { return Ok(()) };
+
+        // A rejection is final, and the scheduler may have seen a label before this agent. The kubelet reads again too.
+        let affinity = component::required_node_affinity(pod::spec(new));
+        if !affinity.matches(own_node.name(), &own_node.metadata.labels) {
+            match stored_node(&self.node).await {
+                Ok(stored) => own_node = Arc::new(stored),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the Node; admission uses its cached labels")
+                }
+            }
+        }
+
+        let others = self.active_pods();
+        let allocatable = node_status::allocatable(&self.node.machine);
+        admission::admit(new, &own_node, &allocatable, others.iter().map(Arc::as_ref))
+    }
+
+    /// Returns the pods that hold resources and ports. The informer can know before a worker that its pod has ended.
+    fn active_pods(&self) -> Vec<Arc<Pod>> {
+        let informer = self.informer();
+        let mut pods: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
+
+        pods.retain(|known| {
+            let watched = informer.find(&known.key()).filter(|it| it.uid() == known.uid());
+            !pod::is_terminal(known) && !watched.is_some_and(|it| pod::is_terminal(&it))
+        });
+        pods
     }
 
     /// Lists the runtime's sandboxes and containers and informs the workers of the pods `only`, or of all pods.
@@ -399,9 +425,8 @@ impl NodePods for PodManager {
     }
 
     fn fits(&self, pod: &Pod) -> Result<(), ResizeError> {
-        let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
-        let others = others.iter().map(Arc::as_ref);
-        let others = others.filter(|it| !pod::is_terminal(it) && it.uid() != pod.uid());
+        let active = self.active_pods();
+        let others = active.iter().map(Arc::as_ref).filter(|it| it.uid() != pod.uid());
         admission::can_resize(pod, &node_status::allocatable(&self.node.machine), others)
     }
 

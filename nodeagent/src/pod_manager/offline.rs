@@ -32,7 +32,7 @@ impl PodManager {
             let has_worker = self.workers().contains_key(&uid);
             match plan {
                 SavedPodPlan::Run if !has_worker => {
-                    self.add(pod, &uid);
+                    self.add(pod, &uid, None);
                     uids.insert(uid);
                 }
                 SavedPodPlan::Run | SavedPodPlan::Ignore => {}
