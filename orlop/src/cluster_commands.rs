@@ -238,7 +238,7 @@ fn run_with_log(
     format: LogFormat,
 ) -> anyhow::Result<ExitCode> {
     let threads = threads.apply(role);
-    // An agent would map a new buffer for each message with data of a volume.
+    // Agents keep the defaults: replication of volumes allocates megabytes for each message.
     if role == ProcessRole::ControlPlane {
         memory::set_glibc_thresholds();
     }

@@ -56,7 +56,7 @@ pub fn set_glibc_thresholds() {
 }
 
 /// Releases memory whenever the process has become idle: the caches of sleeping threads and the pages that were freed last
-/// would otherwise stay. Without jemalloc, which needs no help under load, a busy process does so once a minute.
+/// would otherwise stay. With glibc, a busy process also releases memory once a minute.
 pub async fn release_periodically() -> Infallible {
     let mut schedule = ReleaseSchedule::default();
     loop {
