@@ -20,6 +20,12 @@ volumes: {data: }
 '''
 
 
+def phases(t, *services):
+    """The phase of each pod of these services, also of those that are being deleted."""
+    pods = t.api('GET', '/api/v1/namespaces/NS/pods')[1]['items']
+    return {pod['metadata']['name']: pod['status']['phase'] for pod in pods if pod['metadata']['name'].split('-')[0] in services}
+
+
 def check(t):
     def compose(*args):
         done = a.orlop(t, 'compose', *args)
@@ -32,8 +38,10 @@ def check(t):
     web = a.names(t, 'web')
 
     compose('stop', 'db', 'worker')
-    left = [pod['metadata']['name'] for pod in t.api('GET', '/api/v1/namespaces/NS/pods')[1]['items']]
-    t.want(not any(name.startswith(('db-', 'worker-')) for name in left), f'after stop: {left}')
+    # The agent reports that a pod has ended, and deletes it a moment later.
+    left = phases(t, 'db', 'worker')
+    t.want(set(left.values()) <= {'Succeeded', 'Failed'}, f'after stop: {left}')
+    t.want(t.until(lambda: not phases(t, 'db', 'worker'), 10), f'10 s after stop: {phases(t, "db", "worker")}')
     stopped = compose('ps', '-a', 'db')
     t.want('Stopped' in stopped, stopped)
     projects = compose('ls')
