@@ -34,7 +34,7 @@ def check(t):
         restart(t, server)
         s.push_image(t, 'shop:1')
 
-        check_next_month(t, status, server)
+        check_next_month(t, status, server, agent)
 
         # The node has the data of the claim, and one of the two copies of the image.
         restart(t, server, *schedule)
@@ -62,11 +62,14 @@ def create_objects(t, agent):
     t.running('db', 90)
 
 
-def check_next_month(t, status, server):
-    """The agent keeps its clock, so it sees no reason to renew its certificate, which is valid for 30 days."""
+def check_next_month(t, status, server, agent):
+    """The agent cannot store a renewed certificate, and its present one is valid for 30 days."""
+    renewed = f'{agent.agent_dir}/nodes/{agent.name}/agent.renewed'
+    agent.run(f'mkdir {renewed}')
     server.orlop(f'kubeconfig --client-name admin --org system:masters --validity-period 720h '
                  f'--data-dir {server.server_dir} > /run/monthly')
     server.set_clock(29 * DAY)
+    t.want(t.until(lambda: "cannot renew the node's certificate" in agent.log('agent'), 60), agent.last_line('agent'))
     status.shows({
         "A node's certificate expires within 2 days": [finding('certificates', 'problem', 'host-2', '^CertificateNotRenewed')],
         'A CronJob has missed a run': [finding('jobs', 'problem', 'daily', 'quota|has not started its run')],
@@ -78,6 +81,9 @@ def check_next_month(t, status, server):
             finding('certificates', 'problem', 'client', '^CertificateExpiry'),
         ],
     })
+
+    agent.run(f'rmdir {renewed}')
+    status.shows({"A node's certificate expires within 2 days": [s.Check('certificates', lambda found: not found['findings'])]})
 
     server.orlop('delete configmap orlop-backups -n kube-system')
     status.shows({'So is one whose backup is older than a week': [finding('backups', 'warning', 'db', '^BackupTooOld')]})
