@@ -296,11 +296,11 @@ impl Relay {
         let started = Instant::now();
         let mut endpoint = None;
         self.metrics.connections.add(1);
-        let activity = state.gates.begin(&state.snapshot.load(), &self.service);
+        let mut activity = None;
 
         let relay = async {
             let mut backend =
-                self.connect(state, activity.as_deref(), connection.peer.address, &mut endpoint).await?;
+                self.connect(state, &mut activity, connection.peer.address, &mut endpoint).await?;
             backend.write_all(&std::mem::take(&mut self.consumed)).await?;
             tokio::io::copy_bidirectional(&mut stream, &mut backend).await
         };
@@ -324,16 +324,21 @@ impl Relay {
         log.write(&entry, &state.metrics.dropped_log_lines);
     }
 
-    /// Connects to an endpoint of the service. `last` is set to the endpoint of each attempt.
+    /// Connects to an endpoint of the service. Sets `activity` if it can be held, and `last` to the endpoint of each attempt.
     async fn connect(
         &self,
         state: &State,
-        activity: Option<&Activity>,
+        activity: &mut Option<Arc<Activity>>,
         client: IpAddr,
         last: &mut Option<SocketAddr>,
     ) -> io::Result<Box<dyn Stream>> {
         let mut retries = Retries::default();
         loop {
+            // The last pod may have been stopped during the previous attempt.
+            if activity.is_none() {
+                *activity = state.gates.begin(&state.snapshot.load(), &self.service);
+            }
+            let activity = activity.as_deref();
             let snapshot =
                 state.snapshot_for(&self.service, activity, None).await.map_err(io::Error::other)?;
             let endpoint = snapshot.upstream(&self.service).and_then(|it| it.pick(*last));
