@@ -247,7 +247,7 @@ impl Server {
                 let snapshot = tokio::task::spawn_blocking(compile).await?;
 
                 let previous = self.state.snapshot.swap(Arc::new(snapshot));
-                self.state.snapshot.load().abandon_endpoints_of(&previous);
+                self.state.snapshot.load().remove_endpoints_of(&previous);
                 self.state.gates.configure(&self.state.snapshot.load().config);
 
                 let mut removed = self.removed_endpoints.lock().await;

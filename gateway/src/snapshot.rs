@@ -158,11 +158,11 @@ impl Snapshot {
         self.metrics_by_name.values().map(Arc::as_ref)
     }
 
-    /// Abandons the endpoints of `previous` that this snapshot lacks because their nodes are unreachable.
-    pub(crate) fn abandon_endpoints_of(&self, previous: &Snapshot) {
+    /// Calls [`Upstream::remove_endpoints`] for the services of `previous` that this snapshot has too.
+    pub(crate) fn remove_endpoints_of(&self, previous: &Snapshot) {
         for (name, upstream) in &self.upstreams {
             if let Some(previous) = previous.upstream(name) {
-                previous.abandon(&self.config.unreachable_addresses, upstream);
+                previous.remove_endpoints(&self.config.unreachable_addresses, upstream);
             }
         }
     }

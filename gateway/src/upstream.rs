@@ -1,11 +1,11 @@
 //! Services as the gateway sees them: selection of an endpoint, and the pools of connections to it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::error::Error as _;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use gateway_core::error_counts::failures::GatewayError;
@@ -40,6 +40,9 @@ const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_millis(500);
 const AVOIDED_SWEEPS: u8 = 3;
 /// Maximum time for establishing a connection, including TLS. Allows for one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Time after the removal of an endpoint in which it still gets the requests that have selected it. A pod of an App gets
+/// its stop signal after at most 2 seconds. Allows for one SYN that a full listen backlog drops, which takes a second.
+const MAX_DELAY_AFTER_REMOVAL: Duration = Duration::from_millis(1250);
 /// Maximum number of concurrent requests on a connection of HTTP/2. Servers should allow that many (RFC 9113, 6.5.2).
 const MAX_STREAMS: usize = 100;
 /// Bytes of a response that a backend of HTTP/2 may send ahead of the client.
@@ -52,6 +55,8 @@ pub(crate) struct Upstream {
     pub(crate) endpoints: Vec<Arc<Endpoint>>,
     /// Present while the last pod is replaced, and shortly after.
     pub(crate) hold: Option<Arc<Hold>>,
+    /// Whether requests wait for an endpoint, because the last pod is replaced or the service can be scaled to zero.
+    holds_requests: bool,
     next: AtomicUsize,
 }
 
@@ -68,6 +73,8 @@ pub(crate) struct Endpoint {
     pub(crate) last_error: LastError,
     /// One for each worker.
     pools: Box<[Mutex<Vec<Pooled>>]>,
+    /// Time at which it was removed from a service that has or awaits another endpoint.
+    removed: OnceLock<Instant>,
     /// Cancelled when the endpoint is removed because its node is unreachable. One for each worker, because waiting
     /// takes a lock.
     abandoned: Box<[CancellationToken]>,
@@ -115,6 +122,7 @@ impl Upstream {
         workers: usize,
     ) -> Upstream {
         let hold = Hold::after(previous.and_then(|previous| previous.hold.as_ref()), service);
+        let holds_requests = service.idle_service.is_some() || hold.is_some();
         let protocol = service.protocol;
         let same_tls =
             |other: &Upstream| other.tls.as_ref().map(Arc::as_ptr) == tls.as_ref().map(Arc::as_ptr);
@@ -134,10 +142,11 @@ impl Upstream {
                     protocol,
                     tls: tls.clone(),
                     avoided,
-                    is_starting: AtomicBool::new(service.idle_service.is_some() || hold.is_some()),
+                    is_starting: AtomicBool::new(holds_requests),
                     warnings: Throttle::default(),
                     last_error: LastError::default(),
                     pools,
+                    removed: OnceLock::new(),
                     abandoned,
                 })
             }
@@ -145,7 +154,7 @@ impl Upstream {
         let endpoints = service.endpoints.iter().map(endpoint).collect();
 
         let next = AtomicUsize::new(previous.map_or(0, |previous| previous.next.load(Ordering::Relaxed)));
-        Upstream { protocol, tls, endpoints, hold, next }
+        Upstream { protocol, tls, endpoints, hold, holds_requests, next }
     }
 
     /// Selects the endpoints in turn. `failed` and those that were recently unreachable are used only if there is no other.
@@ -172,10 +181,16 @@ impl Upstream {
         errors.min_by_key(|error| error.age_seconds)
     }
 
-    /// Abandons the endpoints that have one of the `unreachable` addresses, unless `successor` still uses them.
-    pub(crate) fn abandon(&self, unreachable: &BTreeSet<IpAddr>, successor: &Upstream) {
-        for endpoint in self.endpoints.iter().filter(|it| unreachable.contains(&it.address.ip())) {
-            if successor.endpoints.iter().all(|other| other.address != endpoint.address) {
+    /// Marks the endpoints that `successor` lacks as removed, and abandons those with one of the `unreachable` addresses.
+    pub(crate) fn remove_endpoints(&self, unreachable: &BTreeSet<IpAddr>, successor: &Upstream) {
+        let remaining: HashSet<_> = successor.endpoints.iter().map(|it| it.address).collect();
+        let has_alternative = !remaining.is_empty() || successor.holds_requests;
+
+        for endpoint in self.endpoints.iter().filter(|it| !remaining.contains(&it.address)) {
+            if has_alternative {
+                endpoint.removed.get_or_init(Instant::now);
+            }
+            if unreachable.contains(&endpoint.address.ip()) {
                 endpoint.abandoned.iter().for_each(CancellationToken::cancel);
             }
         }
@@ -208,6 +223,8 @@ impl Endpoint {
         body: BackendBody,
         may_reuse: bool,
     ) -> Result<(Response<Incoming>, Lease), SendError> {
+        self.check_not_removed().map_err(|error| SendError::not_connected(error.into()))?;
+
         // HTTP/2 has no upgrades.
         let is_upgrade = head.headers.contains_key(header::UPGRADE);
         let protocol = if is_upgrade { BackendProtocol::Http1 } else { self.protocol };
@@ -238,6 +255,16 @@ impl Endpoint {
         let outcome = Outcome::ReusedConnectionLost;
         let failure = Failure::BackendUnavailable;
         SendError { outcome, failure, cause: "the node of the endpoint is unreachable".into() }
+    }
+
+    /// Fails if the pod could be stopped before it has responded. A request that was not sent can go to another one.
+    fn check_not_removed(&self) -> io::Result<()> {
+        match self.removed.get() {
+            Some(removed) if removed.elapsed() > MAX_DELAY_AFTER_REMOVAL => {
+                Err(io::Error::other("the endpoint was removed from the service"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Gives a request the form of a version of HTTP.
@@ -365,7 +392,9 @@ impl Endpoint {
             warn!(%error, "the gateway cannot connect to the endpoint {}", self.address);
         }
 
-        result
+        let stream = result?;
+        self.check_not_removed()?;
+        Ok(stream)
     }
 }
 

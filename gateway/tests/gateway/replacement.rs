@@ -1,14 +1,18 @@
 //! Replacement of the last pod of a service: its requests can end, and new ones wait for its successor.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use gateway_core::model::{Config, Protocol, Service};
-use tokio::net::TcpSocket;
+use gateway_core::model::{Config, Protocol, Service, StreamRoute};
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::backend::Backend;
-use crate::fixture::{Client, Gateway, config, connect, exchange, get, http_config, route, service, until};
+use crate::fixture::{
+    Client, Gateway, backends, config, connect, exchange, get, http_config, listener, route, service, until,
+};
 
 async fn post(path: &'static str) -> (u16, String) {
     let response = Client::http1(connect().await).await.post(path, "body").await;
@@ -92,4 +96,88 @@ pub async fn removed_endpoint_is_in_use_until_its_response_has_ended() {
 
     drop((response, client));
     timeout(Duration::from_millis(1500), finished).await.unwrap().unwrap();
+}
+
+/// Removes the endpoint that the only client has selected, and waits for longer than it may still get that request.
+async fn remove_endpoint(gateway: &Gateway, mut config: Config) {
+    until(async || gateway.metric("connections_total").await == Some(1)).await;
+
+    // A response on a new listener shows that the configuration is in force.
+    let address = "127.0.0.1:81";
+    config.listeners.push(listener(address, vec![("", Protocol::Http(Vec::new()))]));
+    gateway.configure(config);
+    until(async || match TcpStream::connect(address).await {
+        Ok(stream) => !exchange(stream, &get("a.test", "/")).await.is_empty(),
+        Err(_) => false,
+    })
+    .await;
+
+    sleep(Duration::from_millis(1300)).await;
+}
+
+async fn has_retried(gateway: &Gateway) -> bool {
+    let metrics = gateway::metrics(gateway.dir().to_owned()).await;
+    let mut counters =
+        metrics.lines().filter(|line| !line.starts_with('#') && line.contains("retries_total"));
+    counters.any(|line| !line.ends_with(" 0"))
+}
+
+/// Checks a request whose connection to the last pod is established after that was removed.
+async fn check_late_connection(protocol: Protocol) {
+    let with_service = |web| config(vec![("", protocol.clone())], web);
+
+    // One connection fills the listen backlog. A further SYN is dropped, and repeated each second.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let full = socket.listen(0).unwrap();
+    let address = full.local_addr().unwrap();
+    let _waiting = TcpStream::connect(address).await.unwrap();
+
+    let gateway = Gateway::start(with_service(service(&[address]))).await;
+    let request = tokio::spawn(post("/order"));
+    remove_endpoint(&gateway, with_service(Service { awaits_pod: true, ..Service::default() })).await;
+    let previous = Backend::on(full, None);
+    until(async || request.is_finished() || has_retried(&gateway).await).await;
+
+    let next = Backend::start().await;
+    gateway.configure(with_service(service(&[next.address])));
+    assert_eq!(request.await.unwrap().0, 200);
+    assert_eq!([previous.requests().len(), next.requests().len()], [0, 1]);
+}
+
+pub async fn request_that_connects_late_waits_for_the_next_pod() {
+    check_late_connection(Protocol::Http(vec![route("web")])).await;
+}
+
+pub async fn relay_that_connects_late_waits_for_the_next_pod() {
+    let route = StreamRoute { name: "web".into(), hostnames: Vec::new(), backends: backends("web") };
+    check_late_connection(Protocol::Tcp(vec![route])).await;
+}
+
+/// Sends the body of a request after its endpoint was replaced by `next`. Returns the requests of the removed endpoint.
+async fn send_late_body(next: &[SocketAddr]) -> Vec<String> {
+    let previous = Backend::start().await;
+    let gateway = Gateway::start(http_config(route("web"), &[previous.address])).await;
+    let mut client = connect().await;
+
+    // The gateway asks for the body when it has routed the request.
+    let head = "POST /order HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\ncontent-length: 4\r\n\
+                expect: 100-continue\r\n\r\n";
+    client.write_all(head.as_bytes()).await.unwrap();
+    client.readable().await.unwrap();
+    remove_endpoint(&gateway, http_config(route("web"), next)).await;
+
+    let response = exchange(client, "body").await;
+    assert!(response.contains("HTTP/1.1 200"), "{response}");
+    previous.requests()
+}
+
+pub async fn request_with_a_late_body_goes_to_the_next_pod() {
+    let next = Backend::start().await;
+    assert!(send_late_body(&[next.address]).await.is_empty());
+    assert_eq!(next.requests(), ["POST /order body"]);
+}
+
+pub async fn request_with_a_late_body_goes_to_the_removed_pod_if_no_other_is_expected() {
+    assert_eq!(send_late_body(&[]).await, ["POST /order body"]);
 }
