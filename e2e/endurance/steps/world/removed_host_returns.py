@@ -33,8 +33,11 @@ def follow_alert(team, host):
         return next((alert for alert in alarm.firing(team) if advice in alert['text']), None)
 
     team.history.add_problem(f'the removed server {host.name} runs')
-    if alert := wait_until(find, alarm.ALERT_SECONDS):
-        host.is_up = False
-        team.network.lab('power', host.name, 'off')
+    alert = wait_until(find, alarm.ALERT_SECONDS)
+
+    # One that has learned of its removal forgets it when it restarts, and alerts when a later step cuts it off.
+    host.is_up = False
+    team.network.lab('power', host.name, 'off')
+    if alert:
         # The server that has sent it cannot end it.
         team.provider.alerts.append({**alert, 'status': 'resolved'})
