@@ -1,0 +1,66 @@
+"""Where the tests find programs, and what a test can declare with `@pytest.mark.needs`.
+
+A need is the name of a program, such as "dnsmasq", or a key of `PROBES`.
+"""
+
+import os
+import shutil
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+E2E = Path(__file__).resolve().parents[1]
+REPOSITORY = E2E.parent
+
+# What every test may use without declaring it.
+COMMON = ("root", "busybox-static", "curl", "ip", "kubectl", "nft", "openssl", "pgrep", "unshare")
+
+
+def orlop_binary() -> Path:
+    """Returns the binary under test: ORLOP_TEST_BINARY, or the result of `cargo build`."""
+    target = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
+    return Path(os.environ.get("ORLOP_TEST_BINARY", target / "debug/orlop")).resolve()
+
+
+def clients_directory() -> Path:
+    """Returns the directory into which the scripts in e2e/clients install programs."""
+    return Path(os.environ.get("ORLOP_TEST_CLIENTS", REPOSITORY / "target/clients"))
+
+
+def search_path() -> str:
+    """Returns PATH, with the programs of administrators and the downloaded programs."""
+    downloaded = [clients_directory() / name for name in ("bin", "trials/bin", "minio/bin")]
+    postgresql = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
+    directories = [*os.get_exec_path(), "/usr/sbin", "/sbin", *downloaded, *postgresql]
+    return os.pathsep.join(dict.fromkeys(map(str, directories)))
+
+
+def program(name: str) -> Path:
+    """Returns the path of an installed program."""
+    path = shutil.which(name, path=search_path())
+    if path is None:
+        raise FileNotFoundError(f"{name} is not installed; see e2e/README.md")
+    return Path(path)
+
+
+def _is_installed(name: str) -> bool:
+    return shutil.which(name, path=search_path()) is not None
+
+
+def _has_static_busybox() -> bool:
+    return _is_installed("busybox") and b"/ld-linux" not in program("busybox").read_bytes()[:4096]
+
+
+# Needs that are not programs.
+PROBES: dict[str, Callable[[], bool]] = {
+    "root": lambda: os.geteuid() == 0,
+    "busybox-static": _has_static_busybox,
+}
+
+
+def missing(needs: Iterable[str]) -> list[str]:
+    """Returns the needs that this host does not meet."""
+
+    def is_met(need: str) -> bool:
+        return PROBES[need]() if need in PROBES else _is_installed(need)
+
+    return [need for need in needs if not is_met(need)]
