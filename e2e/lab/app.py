@@ -6,6 +6,7 @@ from pathlib import Path
 
 from lab.api import Object
 from lab.cluster import Namespace
+from lab.commands import Result
 from lab.images import Image
 from lab.traffic import Response, http_get
 
@@ -51,6 +52,10 @@ class App:
 
     def load_image(self, image: Image) -> None:
         self.namespace.load_image(image)
+
+    def exec(self, service: str, script: str) -> Result:
+        """Runs a script that has to succeed in the container of a service."""
+        return self.compose("exec", "-T", service, "sh", "-ec", script)
 
     def shell(self, service: str, script: str) -> str:
         """Returns the output and the errors of a script. Empty if the service does not run."""
