@@ -1,14 +1,22 @@
-"""A web service with a volume for uploads, and load for it. It has no case of its own."""
-import collections, http.client, itertools, resource, threading, time
+"""A web service with a volume for uploads, and its visitors."""
 
-from apps import support as a
+import time
+from http.client import HTTPConnection, HTTPException
 
-# It starts in 3 s, and exits at the stop signal, whatever it is doing. Its listen backlog is 9.
-PROJECT = '''
+from lab import images
+from lab.app import App
+from lab.commands import Result
+from lab.traffic import Response
+from trials.apps.load import REQUEST_TIMEOUT, Load
+from trials.apps.programs import cgi_layer
+
+# The server starts in 3 s, and exits at the stop signal, whatever it is doing. Its listen backlog
+# is 9.
+PROJECT = """
 x-orlop: {rollout: {observation: 1s}}
 services:
-  %(name)s:
-    image: box:1
+  %(service)s:
+    image: uploads:1
     restart: always
     init: true
     command: [sh, -c, "sleep 3; exec httpd -f -p %(port)d -h /www"]
@@ -16,105 +24,88 @@ services:
     volumes: [uploads:/uploads]
     x-orlop: {host: %(host)s, port: 8000}
 volumes: {uploads: {}}
-'''
-# It takes long enough for each stop to meet a request in flight.
-UPLOAD = '''#!/bin/sh
+"""
+
+# An upload takes long enough for each stop to meet a request in flight.
+UPLOAD = r"""#!/bin/sh
 read -r line
 sleep 0.1
 echo "$line" >> /uploads/lines
-printf 'Content-Type: text/plain\\r\\n\\r\\nstored'
-'''
-RATE = 100
+printf 'Content-Type: text/plain\r\n\r\nstored'
+"""
 
-Failure = collections.namedtuple('Failure', 'sent what')
-
-
-def trials():
-    return ()
+# Seconds for which a visitor reuses an idle connection.
+MAX_IDLE_TIME = 2
 
 
-def image(t):
-    pages = [t.d.d('www'), t.d.f('www/index.html', 'hello')]
-    programs = [t.d.d('www/cgi-bin'), t.d.f('www/cgi-bin/upload', UPLOAD, 0o755)]
-    a.image(t, 'box:1', t.d.layer(*pages, *programs))
+class UploadSite:
+    """The service in the project of `app`. An upload is a line with the number of its request."""
 
+    def __init__(self, app: App) -> None:
+        self.app = app
+        self.acknowledged: list[str] = []
+        self._addresses = sorted(app.cluster.node_addresses().values())
+        # The idle connections to each address, with the time of their last use.
+        self._idle: dict[str, list[tuple[HTTPConnection, float]]] = {
+            address: [] for address in self._addresses
+        }
 
-def project(t, release, name='web', port=8000):
-    a.project(t, PROJECT % {'name': name, 'port': port, 'release': release, 'host': a.host(t)})
+        page = images.layer(images.file("www/index.html", "hello"))
+        app.load_image(images.busybox("uploads:1", cgi_layer("upload", UPLOAD), page))
 
+    def deploy(
+        self, release: int, service: str = "web", port: int = 8000, check: bool = True
+    ) -> Result:
+        """Deploys a release. With another port than 8000, it never becomes ready."""
+        values = {"service": service, "port": port, "release": release, "host": self.app.host}
+        self.app.write_compose(PROJECT % values)
+        return self.app.deploy(check=check, timeout=400)
 
-class Load:
-    """Sends 100 requests a second to all nodes while the block runs, however long the responses take.
+    def stored(self) -> list[str]:
+        """Returns the uploads on the volume of the service `web`."""
+        return self.app.exec("web", "cat /uploads/lines").stdout.split()
 
-    Every fifth is an upload. Every other one leaves its connection open for a later request.
-    """
+    def load(self) -> Load:
+        """Returns 100 requests a second through all nodes.
 
-    def __init__(self, t):
-        self.host = a.host(t)
-        self.addresses = sorted(a.nodes(t).values())
-        self.idle = {address: collections.deque() for address in self.addresses}
-        self.uploads = []
-        self.failures = []
-        self.over = threading.Event()
-        self.sender = threading.Thread(target=self.run, daemon=True)
+        Every fifth request is an upload. Every second request leaves its connection open.
+        """
+        return Load(self._send, rate=100)
 
-    def __enter__(self):
-        # Each held request has a socket.
-        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        self.sender.start()
-        return self
+    def _send(self, number: int) -> Response:
+        address = self._addresses[number // 2 % len(self._addresses)]
+        connection = self._connect(address)
+        is_upload = number % 5 == 0
+        method, path = ("POST", "/cgi-bin/upload") if is_upload else ("GET", "/")
+        body = f"{number}\n" if is_upload else None
 
-    def __exit__(self, *_):
-        self.over.set()
-        self.sender.join()
+        try:
+            connection.request(method, path, body, {"Host": self.app.host})
+            response = Response.read(connection)
+        except (OSError, HTTPException) as error:
+            response = Response(0, repr(error))
 
-    def __str__(self):
-        return f'{len(self.failures)} requests failed: {sorted({it.what for it in self.failures})}'
+        # A truncated body is a failure too, although its status is 200.
+        if response != Response(200, "stored" if is_upload else "hello"):
+            connection.close()
+            return Response(0, f"{method}: {response.status} {response.text}")
 
-    def run(self):
-        began = time.monotonic()
-        requests = []
-        for number in itertools.count():
-            if self.over.wait(max(0, began + number / RATE - time.monotonic())):
-                break
-            request = threading.Thread(target=self.send, args=[number], daemon=True)
-            request.start()
-            requests.append(request)
-        for request in requests:
-            request.join()
+        if is_upload:
+            self.acknowledged.append(str(number))
+        if number % 2:
+            self._idle[address].append((connection, time.monotonic()))
+        else:
+            connection.close()
+        return response
 
-    def connection(self, address):
-        """A connection that was used a moment ago, or a new one."""
+    def _connect(self, address: str) -> HTTPConnection:
+        """Returns a connection that was used a moment ago, or a new connection."""
         while True:
             try:
-                connection, since = self.idle[address].pop()
+                connection, last_use = self._idle[address].pop()
             except IndexError:
-                return http.client.HTTPConnection(address, 80, timeout=50)
-            if time.monotonic() - since < 2:
+                return HTTPConnection(address, 80, timeout=REQUEST_TIMEOUT)
+
+            if time.monotonic() - last_use < MAX_IDLE_TIME:
                 return connection
-            connection.close()
-
-    def send(self, number):
-        sent = time.monotonic()
-        address = self.addresses[number // 2 % len(self.addresses)]
-        connection = self.connection(address)
-        is_upload = number % 5 == 0
-        request = ('POST', '/cgi-bin/upload', f'{number}\n') if is_upload else ('GET', '/', None)
-        try:
-            connection.request(*request, headers={'Host': self.host})
-            response = connection.getresponse()
-            result = f'{response.status} {response.read().decode(errors="replace").strip()}'
-        except (OSError, http.client.HTTPException) as error:
-            result = repr(error)
-
-        if result not in ('200 hello', '200 stored'):
-            self.failures.append(Failure(sent, f'{request[0]}: {result}'))
-            connection.close()
-            return
-        if is_upload:
-            self.uploads.append(str(number))
-        if number % 2:
-            self.idle[address].append((connection, time.monotonic()))
-        else:
             connection.close()
