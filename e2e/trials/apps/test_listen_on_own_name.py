@@ -1,0 +1,28 @@
+"""MongoDB (`--bind_ip mongo`) and Kafka (`PLAINTEXT://kafka:9092`) bind their service's name."""
+
+import re
+
+import pytest
+
+from lab.app import App
+from lab.waiting import wait_until
+from trials.apps.programs import IDLE_DATABASE
+
+
+@pytest.mark.xfail(
+    raises=AssertionError,
+    reason="in its own container, a service's name resolves to the Service instead of the pod",
+)
+def test_listen_on_own_name(app: App) -> None:
+    """In a container, the name of its own service is its own address, as in Docker."""
+    app.write_compose(IDLE_DATABASE)
+    app.deploy()
+
+    # ping prints the address whether or not it gets a reply.
+    resolved = wait_until(
+        lambda: re.search(r"PING db \((.+?)\)", app.shell("db", "ping -c1 -W1 db")),
+        "the name resolves",
+    )
+
+    # httpd binds its address before it goes into the background.
+    assert app.shell("db", f"httpd -p {resolved[1]}:9092 && echo listening") == "listening"
