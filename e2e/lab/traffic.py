@@ -3,6 +3,7 @@
 import dataclasses
 import http.client
 import json
+import ssl
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -37,15 +38,36 @@ def http_get(
     host: str | None = None,
     timeout: float = 5,
     headers: Mapping[str, str] | None = None,
+    source: str | None = None,
 ) -> Response:
-    """Sends a request on a new connection. `host` is the value of the Host header."""
+    """Sends a request on a new connection, with the Host header `host`, from the IP `source`."""
     all_headers = dict(headers or {})
     if host:
         all_headers["Host"] = host
+    return http_request("GET", address, port, path, all_headers, timeout=timeout)
 
-    connection = http.client.HTTPConnection(address, port, timeout=timeout)
+
+def http_request(
+    method: str,
+    address: str,
+    port: int = 80,
+    path: str = "/",
+    headers: Mapping[str, str] | None = None,
+    body: str | bytes | None = None,
+    tls: ssl.SSLContext | None = None,
+    timeout: float = 5,
+) -> Response:
+    """Like `http_get`, for any request. With `tls`, the Host header is also the server's name."""
+    headers = headers or {}
+    source_address = (source, 0) if source else None
+    connection = http.client.HTTPConnection(address, port, timeout, source_address)
     try:
-        connection.request("GET", path, headers=all_headers)
+        connection.connect()
+        if tls:
+            server_name = headers.get("Host", address)
+            connection.sock = tls.wrap_socket(connection.sock, server_hostname=server_name)
+
+        connection.request(method, path, body, headers)
         return Response.read(connection)
     except (OSError, http.client.HTTPException) as error:
         return Response(0, repr(error))
