@@ -28,7 +28,9 @@ def clients_directory() -> Path:
 
 def search_path() -> str:
     """Returns PATH, with the programs of administrators and the downloaded programs."""
-    downloaded = [clients_directory() / name for name in ("bin", "trials/bin", "minio/bin")]
+    downloaded = [
+        clients_directory() / name for name in ("bin", "trials/bin", "minio/bin", "pebble")
+    ]
     postgresql = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
     directories = [*os.get_exec_path(), "/usr/sbin", "/sbin", *downloaded, *postgresql]
     return os.pathsep.join(dict.fromkeys(map(str, directories)))
@@ -40,6 +42,11 @@ def program(name: str) -> Path:
     if path is None:
         raise FileNotFoundError(f"{name} is not installed; see e2e/README.md")
     return Path(path)
+
+
+def faketime_libraries() -> list[Path]:
+    """Returns the installed copies of libfaketime, which shifts the clock of one command."""
+    return sorted(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))
 
 
 def _is_installed(name: str) -> bool:
@@ -54,6 +61,13 @@ def _has_static_busybox() -> bool:
 PROBES: dict[str, Callable[[], bool]] = {
     "root": lambda: os.geteuid() == 0,
     "busybox-static": _has_static_busybox,
+    "libfaketime": lambda: bool(faketime_libraries()),
+    # The results of scripts in e2e/clients.
+    "clients/prepare-apps": lambda: (clients_directory() / "apps/base.tar").exists(),
+    "clients/prepare-guest": lambda: any(clients_directory().glob("guest/*/root.img")),
+    # Paths of test programs that run in the guest; see vm/README.md.
+    "ORLOP_TEST_HOSTFS_TESTS": lambda: "ORLOP_TEST_HOSTFS_TESTS" in os.environ,
+    "ORLOP_TEST_RUNTIME_TESTS": lambda: "ORLOP_TEST_RUNTIME_TESTS" in os.environ,
 }
 
 
