@@ -18,14 +18,8 @@ const CHANGES: u32 = 3;
 /// Time that an engine gets for its background work before each build.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// Prints the path of Debian's base image, which holds the packages that the Dockerfile installs. `e2e/apps/run`
-/// has the same file.
-const MAKE_BASE: &str = r#"
-    base=${XDG_CACHE_HOME:-$HOME/.cache}/orlop-apps/base.tar
-    mkdir -p "${base%/*}"
-    [ -e "$base" ] || "$1/apps/make-base" "$base" >&2
-    echo "$base"
-"#;
+/// Script that prints the path of Debian's base image, which holds the packages that the Dockerfile installs.
+const PREPARE_BASE: &str = "clients/prepare-apps";
 
 /// Flags of the benchmark.
 #[derive(clap::Args)]
@@ -58,7 +52,7 @@ pub async fn run(orlop: &Orlop, arguments: Arguments) -> Result<Vec<Row>> {
         found.context("Docker or buildx is not on the PATH; see docs/contributing/benchmarks.md")?;
         engines.push((Role::Docker, Engine::Docker));
     }
-    let base = output(Command::new("sh").args(["-ec", MAKE_BASE, "sh", E2E])).await?;
+    let base = output(&mut Command::new(format!("{E2E}/{PREPARE_BASE}"))).await?;
 
     let mut rounds = Rounds::new();
     for round in 1..=arguments.rounds {
