@@ -6,7 +6,6 @@ mod autoscaling;
 pub mod backend;
 mod disruptions;
 mod load;
-mod nginx;
 mod plans;
 mod protocol;
 mod workload;
@@ -14,7 +13,7 @@ mod workload;
 use std::process::ExitCode;
 
 use e2e::harness::{self, Threads};
-use preconditions::{KUBECTL, NGINX, OAUTH2_PROXY, OPENSSL, PYTHON};
+use preconditions::KUBECTL;
 
 use disruptions::Counts;
 
@@ -31,8 +30,6 @@ pub fn main() -> ExitCode {
         }),
         harness::test("replicas_settle_after_a_load_step", &[KUBECTL], autoscaling::load_step),
         harness::test("plans_delay_no_write", &[], plans::beside_writes),
-        harness::test("annotations_agree_with_nginx", &[NGINX, OPENSSL, PYTHON], nginx::compare),
-        harness::test("oauth2_proxy_protects_an_application", &[OAUTH2_PROXY, PYTHON], nginx::oauth2_proxy),
     ];
     harness::run(Threads::One, tests.map(|test| test.ignored("long tier: cargo xtask nightly --only load")))
 }

@@ -42,7 +42,7 @@ fn each_obeyed_annotation_of_ingress_nginx_is_compared_with_nginx() {
     let cases = include_str!("../../../../e2e/nginx/cases.py");
     let is_obeyed = |entry: &&Entry| matches!(entry.handling, Handling::Obey(_) | Handling::Enforce(_));
     let names = nginx::FAMILY.entries.iter().filter(is_obeyed).flat_map(|it| it.names.split_whitespace());
-    let missing: Vec<_> = names.filter(|name| !cases.contains(&format!("'{name}'"))).collect();
+    let missing: Vec<_> = names.filter(|name| !cases.contains(&format!("\"{name}\""))).collect();
     assert!(missing.is_empty(), "e2e/nginx/cases.py has no case for {missing:?}");
 }
 
