@@ -107,6 +107,10 @@ class Namespace:
         pods = self.api.items(self.path(f"pods?labelSelector={selector}"))
         return [pod for pod in pods if "deletionTimestamp" not in pod["metadata"]]
 
+    def volume_name(self, claim: str) -> str:
+        """Returns the name of the PersistentVolume to which a claim is bound."""
+        return self.api.get(self.path(f"persistentvolumeclaims/{claim}"))["spec"]["volumeName"]
+
     def exec(self, pod: str, script: str, check: bool = True, timeout: float = 60) -> Result:
         """Runs a shell script in the default container of a pod."""
         return self.kubectl("exec", pod, "--", "sh", "-c", script, check=check, timeout=timeout)

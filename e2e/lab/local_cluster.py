@@ -7,7 +7,7 @@ from pathlib import Path
 
 from lab import cgroups, images, needs
 from lab.cluster import Cluster
-from lab.commands import Argument, Process, Program
+from lab.commands import Argument, Process, Program, run
 from lab.images import Image
 
 DEFAULT_NODES = 3
@@ -57,6 +57,10 @@ class LocalCluster(Cluster):
 
     def failure_logs(self) -> dict[str, str]:
         return {f"orlop up in {self.data_dir}": self.process.output}
+
+    def agent_pid(self, node: str) -> int:
+        pattern = f"internal agent {self.data_dir}/nodes/{node}/agent.json"
+        return int(run("pgrep", "-f", pattern).stdout)
 
     def load_image_on_nodes(self, image: Image) -> None:
         """Loads an image into the store of each node, where the pods of manifests find it."""
