@@ -1,0 +1,74 @@
+"""The registry protocol, to push images and to play a registry, and the space that images take."""
+
+import json
+from pathlib import Path
+
+from lab import images
+from lab.api import Object
+from lab.cluster import Namespace
+from lab.commands import run
+from lab.http_server import HttpServer, Reply, Request
+from lab.manifests import manifest
+from lab.traffic import Response
+
+MIB = 1 << 20
+
+BINARY = "application/octet-stream"
+MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
+CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
+LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
+
+
+def image_manifest(image: images.Image) -> bytes:
+    def descriptor(media_type: str, blob: bytes) -> Object:
+        return {"mediaType": media_type, "digest": images.digest(blob), "size": len(blob)}
+
+    document = {
+        "schemaVersion": 2,
+        "mediaType": MANIFEST_TYPE,
+        "config": descriptor(CONFIG_TYPE, image.config_blob()),
+        "layers": [descriptor(LAYER_TYPE, layer) for layer in image.layers],
+    }
+    return json.dumps(document).encode()
+
+
+def public_registry(image: images.Image) -> HttpServer:
+    """Returns a registry without passwords, which serves the same image under every name."""
+    document = image_manifest(image)
+    headers = {"Content-Type": MANIFEST_TYPE, "Docker-Content-Digest": images.digest(document)}
+    blobs = {images.digest(blob): blob for blob in [image.config_blob(), *image.layers]}
+
+    def respond(request: Request) -> Reply:
+        *_, collection, name = request.path.partition("?")[0].split("/")
+        if collection == "manifests":
+            return Reply(200, document, headers)
+        if name in blobs:
+            return Reply(200, blobs[name], {"Content-Type": BINARY})
+        return Reply(200 if request.path == "/v2/" else 404, b"{}")
+
+    return HttpServer(respond)
+
+
+def push_blob(user: Namespace, repository: str, blob: bytes) -> Response:
+    """Uploads a blob to the cluster's registry, in one request."""
+    path = f"/v2/{user.name}/{repository}/blobs/uploads/?digest={images.digest(blob)}"
+    return user.api.request("POST", path, blob, BINARY)
+
+
+def limit_image_storage(namespace: Namespace, size: str) -> None:
+    spec = {"hard": {"orlop.dev/image-storage": size}}
+    namespace.apply(manifest("v1", "ResourceQuota", "images", spec))
+
+
+def disk_usage(folder: Path, *patterns: str) -> int:
+    """Returns the bytes that a folder takes on its disk, or only its paths that match a pattern.
+
+    A file with several names counts once.
+    """
+    paths = [path for pattern in patterns for path in folder.glob(pattern)]
+    if not folder.exists() or (patterns and not paths):
+        raise FileNotFoundError(f"nothing to measure in {folder}, with the patterns {patterns}")
+
+    # `du` fails if the cluster removes a file meanwhile, but still prints the total.
+    result = run("du", "-sxc", "--block-size=1", *(paths or [folder]), check=False)
+    return int(result.stdout.splitlines()[-1].split()[0])
