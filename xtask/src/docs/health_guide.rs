@@ -1,6 +1,6 @@
 //! Tests that each statement in the tables of the guide of `orlop status` is quoted by a test with a real cluster.
 //!
-//! The quote names the assertion that compares the output with the statement: see `e2e/trials/status/support.py`.
+//! The quote names the assertion that compares the output with the statement: see `e2e/trials/status/guide.py`.
 
 use std::fs;
 
