@@ -44,7 +44,7 @@ def http_get(
     all_headers = dict(headers or {})
     if host:
         all_headers["Host"] = host
-    return http_request("GET", address, port, path, all_headers, timeout=timeout)
+    return http_request("GET", address, port, path, all_headers, timeout=timeout, source=source)
 
 
 def http_request(
@@ -56,6 +56,7 @@ def http_request(
     body: str | bytes | None = None,
     tls: ssl.SSLContext | None = None,
     timeout: float = 5,
+    source: str | None = None,
 ) -> Response:
     """Like `http_get`, for any request. With `tls`, the Host header is also the server's name."""
     headers = headers or {}
