@@ -55,7 +55,7 @@ ControlPath "{folder}/ssh"
 ControlPersist yes
 """
 SERVICE_OPTIONS = """
-    --quiet --same-dir --setenv=HOME=/root --setenv=ORLOP_TIMEOUT_FACTOR=10
+    --quiet --same-dir --setenv=HOME=/root --setenv=TMPDIR=/var/tmp --setenv=ORLOP_TIMEOUT_FACTOR=10
     --property=Delegate=yes --property=TasksMax=infinity --property=LimitNOFILE=1048576
 """
 RETRY = 'until sh -ec "$1"; do [ $SECONDS -lt "$0" ] || exit 1; sleep 2; done'
