@@ -1,118 +1,130 @@
-"""Not a case: places for backups. Each is a context manager that yields a `Target`.
+"""Places for `orlop backup enable`: a directory, an SFTP server and an S3 server."""
 
-`address` is where its server listens. Hosts of `operations.hosts` reach `network.prefix + '.254'`.
-SFTP needs OpenSSH, and S3 needs the MinIO that `e2e/clients/prepare-backups` installs.
-"""
-import contextlib, itertools, os, shutil, socket, subprocess
+import contextlib
+import os
+import shutil
+from collections.abc import Iterator, Mapping
+from pathlib import Path
 
-from operations import hosts
+import pytest
 
-PORTS = itertools.count(19000)
-CLIENTS = os.environ.get('ORLOP_TEST_CLIENTS', os.path.join(os.path.dirname(__file__), '../../../target/clients'))
-S3_ID = 'orlop-test'
-S3_SECRET = 'secret-of-the-bucket'
+from lab import needs
+from lab.cluster import Cluster
+from lab.commands import Argument, run
+from lab.traffic import http_get
+from lab.waiting import wait_until
 
+# Parameters for a test that runs with each kind of target.
+KINDS = [
+    "directory",
+    pytest.param("sftp", marks=pytest.mark.needs("ssh", "sshd")),
+    pytest.param("s3", marks=pytest.mark.needs("minio")),
+]
 
-def trials():
-    return ()
+SFTP_PORT = 19022
+S3_PORT = 19000
+S3_ID = "orlop-test"
+S3_SECRET = "secret-of-the-bucket"
+S3_CREDENTIALS = {"AWS_ACCESS_KEY_ID": S3_ID, "AWS_SECRET_ACCESS_KEY": S3_SECRET}
 
 
 class Target:
-    """`location` is for --repository, and `folder` has the files. With `environment`, a laptop has access."""
+    """A value for --repository. `orlop` and `enable` run on a laptop that has access to it."""
 
-    def __init__(self, t, location, folder, environment=None):
-        self.t = t
-        self.location = location
-        self.folder = folder
-        self.environment = environment or {}
-        self.recovery_file = t.work + '/recovery.txt'
-
-    def orlop(self, *args):
-        """Exit status and output of a client command on a laptop with access."""
-        environment = {**os.environ, 'KUBECONFIG': self.t.cluster.kubeconfig, **self.environment}
-        done = subprocess.run([self.t.orlop, *args], env=environment, cwd=self.t.work, stdin=subprocess.DEVNULL,
-                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300)
-        return done.returncode, done.stdout
-
-    def enable(self, *args):
-        return self.orlop('backup', 'enable', '--repository', self.location, '--recovery-file', self.recovery_file, *args)
+    def __init__(
+        self, cluster: Cluster, work: Path, location: Argument, env: Mapping[str, str] | None = None
+    ) -> None:
+        self.recovery_file = work / "recovery.txt"
+        self.orlop = cluster.orlop.bind(env=env, cwd=work)
+        self.enable = self.orlop.bind(
+            "backup", "enable", "--repository", location, "--recovery-file", self.recovery_file
+        )
 
 
-def listens(address, port):
-    with socket.socket() as probe:
-        return probe.connect_ex((address, port)) == 0
+class DirectoryTarget(Target):
+    """The directory `work`/backups, which does not exist yet."""
+
+    def __init__(self, cluster: Cluster, work: Path) -> None:
+        self.folder = work / "backups"
+        super().__init__(cluster, work, self.folder)
 
 
-@contextlib.contextmanager
-def server(t, name, command, is_ready, **options):
-    with open(f'{t.work}/{name}.log', 'w') as log:
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **options)
-    try:
-        if not t.until(is_ready, 30):
-            raise RuntimeError(f'{name} does not start: ' + open(log.name).read()[-300:])
-        yield
-    finally:
-        process.kill()
-        process.wait()
+def open_target(
+    kind: str, cluster: Cluster, work: Path
+) -> contextlib.AbstractContextManager[Target]:
+    """Returns a context manager that runs the server for one of `KINDS`."""
+    if kind == "directory":
+        return contextlib.nullcontext(DirectoryTarget(cluster, work))
+    return {"sftp": sftp, "s3": s3}[kind](cluster, work)
 
 
 @contextlib.contextmanager
-def directory(t, address=None):
-    yield Target(t, t.work + '/backups', t.work + '/backups')
+def sftp(cluster: Cluster, work: Path) -> Iterator[Target]:
+    """Runs an SSH server with the home directory `work`/nas.
+
+    Only the laptop knows the server, by the alias `nas`. It logs in with `work`/personal-key.
+    """
+    home = work / "nas"
+    for folder in (home / ".ssh", work / "bin", Path("/run/sshd")):
+        folder.mkdir(parents=True, exist_ok=True)
+    for name in ("host-key", "personal-key"):
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", work / name)
+    shutil.copy(work / "personal-key.pub", home / ".ssh/authorized_keys")
+
+    # OpenSSH ignores HOME, so a wrapper gives it the laptop's configuration.
+    (work / "ssh_config").write_text(f"""
+        Host nas
+            HostName 127.0.0.1
+            Port {SFTP_PORT}
+        Host *
+            IdentityFile {work}/personal-key
+            UserKnownHostsFile {work}/known_hosts
+            StrictHostKeyChecking accept-new
+    """)
+    wrapper = work / "bin/ssh"
+    wrapper.write_text(f'#!/bin/sh\nexec {needs.program("ssh")} -F {work}/ssh_config "$@"\n')
+    wrapper.chmod(0o755)
+
+    (work / "sshd_config").write_text(f"""
+        ListenAddress 127.0.0.1:{SFTP_PORT}
+        HostKey {work}/host-key
+        AuthorizedKeysFile {home}/.ssh/authorized_keys
+        Subsystem sftp internal-sftp -d {home}
+        PasswordAuthentication no
+        PidFile none
+        StrictModes no
+        UsePAM no
+    """)
+    with run.start(needs.program("sshd"), "-De", "-f", work / "sshd_config") as server:
+        server.wait_for_output("Server listening")
+        env = {"PATH": f"{wrapper.parent}:{os.environ['PATH']}"}
+        yield Target(cluster, work, f"sftp:nas:{home}/backups", env)
 
 
 @contextlib.contextmanager
-def sftp(t, address='127.0.0.1'):
-    """An SSH server with the home directory `t.work/nas`. Only the laptop knows it, by the alias `nas`."""
-    home = t.work + '/nas'
-    port = next(PORTS)
-    for folder in (home + '/.ssh', t.work + '/bin', '/run/sshd'):
-        os.makedirs(folder, exist_ok=True)
-    for name in ('host-key', 'personal-key'):
-        subprocess.run(['ssh-keygen', '-q', '-t', 'ed25519', '-N', '', '-f', f'{t.work}/{name}'], check=True)
-    shutil.copy(t.work + '/personal-key.pub', home + '/.ssh/authorized_keys')
-
-    with open(t.work + '/ssh_config', 'w') as config:
-        config.write(f'Host nas\nHostName {address}\nPort {port}\n'
-                     f'Host *\nIdentityFile {t.work}/personal-key\nUserKnownHostsFile {t.work}/known_hosts\n'
-                     'StrictHostKeyChecking accept-new\n')
-    with open(t.work + '/bin/ssh', 'w') as wrapper:
-        wrapper.write(f'#!/bin/sh\nexec {shutil.which("ssh")} -F {t.work}/ssh_config "$@"\n')
-    os.chmod(wrapper.name, 0o755)
-
-    sshd = shutil.which('sshd', path=os.environ['PATH'] + ':/usr/sbin')
-    command = [sshd, '-De', '-f/dev/null', f'-h{t.work}/host-key', f'-oListenAddress={address}:{port}', '-oPidFile=none',
-               f'-oAuthorizedKeysFile={home}/.ssh/authorized_keys', '-oStrictModes=no', '-oUsePAM=no',
-               '-oPasswordAuthentication=no', f'-oSubsystem=sftp internal-sftp -d {home}']
-    with server(t, 'sshd', command, lambda: listens(address, port)):
-        yield Target(t, f'sftp:nas:{home}/backups', home + '/backups', {'PATH': f'{t.work}/bin:{os.environ["PATH"]}'})
+def s3(cluster: Cluster, work: Path) -> Iterator[Target]:
+    """Runs MinIO. Only the laptop has the credentials."""
+    (work / "s3/bucket").mkdir(parents=True)
+    with run.start(*minio_command("127.0.0.1", work / "s3")):
+        url = wait_for_minio("127.0.0.1")
+        yield Target(cluster, work, f"s3:{url}/bucket/shop", S3_CREDENTIALS)
 
 
-@contextlib.contextmanager
-def s3(t, address='127.0.0.1'):
-    minio = shutil.which('minio', path=f'{CLIENTS}/minio/bin:{os.environ["PATH"]}')
-    if not minio:
-        raise RuntimeError('needs MinIO; run e2e/clients/prepare-backups')
-
-    # MinIO takes a directory for a bucket.
-    os.makedirs(t.work + '/s3/bucket')
-    port = next(PORTS)
-    command = [minio, 'server', '--quiet', '--address', f'{address}:{port}', t.work + '/s3']
-    settings = {'MINIO_ROOT_USER': S3_ID, 'MINIO_ROOT_PASSWORD': S3_SECRET, 'MINIO_UPDATE': 'off', 'MINIO_BROWSER': 'off'}
-    credentials = {'AWS_ACCESS_KEY_ID': S3_ID, 'AWS_SECRET_ACCESS_KEY': S3_SECRET}
-
-    def is_ready():
-        return hosts.get(address, port, '/minio/health/cluster', host=address)[0] == 200
-
-    with server(t, 'minio', command, is_ready, env={**os.environ, **settings}):
-        yield Target(t, f's3:http://{address}:{port}/bucket/shop', t.work + '/s3/bucket/shop', credentials)
+def minio_command(address: str, folder: Path) -> list[Argument]:
+    """Returns the command of an S3 server. Each directory in `folder` is a bucket."""
+    variables = [
+        f"MINIO_ROOT_USER={S3_ID}",
+        f"MINIO_ROOT_PASSWORD={S3_SECRET}",
+        "MINIO_UPDATE=off",
+        "MINIO_BROWSER=off",
+    ]
+    flags = ["--quiet", "--address", f"{address}:{S3_PORT}"]
+    return ["env", *variables, needs.program("minio"), "server", *flags, folder]
 
 
-@contextlib.contextmanager
-def silent_port(address='127.0.0.1'):
-    """Yields a port that accepts connections, and never answers."""
-    with socket.create_server((address, next(PORTS))) as listener:
-        yield listener.getsockname()[1]
-
-
-KINDS = {'directory': directory, 'sftp': sftp, 's3': s3}
+def wait_for_minio(address: str) -> str:
+    """Waits until the server of `minio_command` is ready, and returns its URL."""
+    wait_until(
+        lambda: http_get(address, S3_PORT, "/minio/health/cluster").status == 200, "MinIO is ready"
+    )
+    return f"http://{address}:{S3_PORT}"
