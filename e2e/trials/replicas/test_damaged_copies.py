@@ -1,0 +1,158 @@
+"""A disk damages one of the two files of a volume.
+
+The other file is intact, and must stay so (longhorn#3198, #7425, #1243).
+"""
+
+import errno
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from lab.cluster import Namespace
+from lab.hosts import Host, Lab
+from lab.installation import install
+from lab.local_cluster import LocalCluster
+from lab.waiting import eventually, ticks, wait_until
+from trials.replicas.claims import findings
+from trials.replicas.files import ReplicaFile, needs_e2fsprogs, volume_directory
+from trials.replicas.workloads import Workload, start_workload, uncordon
+
+ROW = "invoice-4711-paid"
+DAMAGED_ROW = "invoice-4711-XXXX"
+BLOCK_BYTES = 4096
+# Time in which a primary that has booted compares its file with the replica.
+COMPARISON_SECONDS = 60
+
+
+def find_row(path: Path) -> int | None:
+    """Returns the offset of `ROW` in the file of a volume. It skips the holes of the file."""
+    with path.open("rb", buffering=0) as file:
+        while True:
+            try:
+                offset = file.seek(file.tell(), os.SEEK_DATA)
+            except OSError as error:
+                if error.errno == errno.ENXIO:
+                    return None
+                raise
+
+            # The row is at the start of a block, so it never spans two chunks.
+            chunk = file.read(256 * BLOCK_BYTES)
+            if ROW.encode() in chunk:
+                return offset + chunk.index(ROW.encode())
+
+
+def overwrite(path: Path, offset: int, data: bytes) -> None:
+    """Changes the file of a volume behind the back of its loop device."""
+    with path.open("r+b", buffering=0) as file:
+        os.pwrite(file.fileno(), data, offset)
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def damage_row(path: Path) -> None:
+    offset = wait_until(lambda: find_row(path), f"{path} has the row")
+    overwrite(path, offset, DAMAGED_ROW.encode())
+
+
+def start_on_hosts(lab: Lab) -> tuple[Host, Path, ReplicaFile]:
+    """Replicates `ROW`, and returns the primary's host, the primary's file, and the replica."""
+    server, primary, _ = lab.hosts
+    workload = start_workload(install([server], lab.hosts).create_namespace(), primary.name)
+    workload.write(ROW, mebibytes=1)
+
+    claim = workload.claim
+    replica = ReplicaFile(lab[claim.wait_until_protected().replica], claim)
+    replica.wait_for_row(ROW)
+    return primary, volume_directory(primary) / f"{claim.volume_name()}.ext4", replica
+
+
+def power_cycle(host: Host) -> None:
+    host.power_off()
+    log_before = host.log("agent")
+    host.power_on()
+    host.start_again()
+    wait_until(lambda: host.log("agent") != log_before, "the agent starts")
+
+
+@needs_e2fsprogs
+@pytest.mark.xfail(
+    raises=AssertionError,
+    reason="The comparison after a reboot copies each difference, also from an unmountable file.",
+)
+def test_primary_unmountable(lab: Lab) -> None:
+    """A primary that cannot be mounted after a reboot leaves its replica usable."""
+    primary, primary_file, replica = start_on_hosts(lab)
+
+    # The second block has the group descriptors.
+    overwrite(primary_file, BLOCK_BYTES, bytes(BLOCK_BYTES))
+    power_cycle(primary)
+
+    for _ in ticks(COMPARISON_SECONDS, interval=5):
+        assert replica.row() == ROW, replica.claim.describe()
+
+
+@needs_e2fsprogs
+@pytest.mark.xfail(
+    raises=AssertionError,
+    reason="No checksums are stored, so the comparison after a reboot takes damage for a write.",
+)
+def test_primary_data(lab: Lab) -> None:
+    """The comparison after a reboot keeps or reports old data that differs."""
+    primary, primary_file, replica = start_on_hosts(lab)
+    cluster = replica.claim.namespace.cluster
+
+    damage_row(primary_file)
+    power_cycle(primary)
+    time.sleep(COMPARISON_SECONDS)
+
+    files = [path for path in volume_directory(replica.host).rglob("*") if path.is_file()]
+    if all(find_row(path) is None for path in files):
+        reports = [cluster.orlop("get", "events", "-A").output, *findings(cluster)]
+        assert "Mismatch" in "\n".join(reports), f"the replica has the row {replica.row()}"
+
+
+def start_idle(cluster: LocalCluster, namespace: Namespace) -> tuple[Workload, Path]:
+    """Replicates `ROW` from node-1, and returns the workload and the replica's file."""
+    workload = start_workload(namespace, "node-1")
+    workload.write(ROW, mebibytes=1)
+    node = cluster.data_dir / "nodes" / workload.claim.wait_until_protected().replica
+    replica_file = node / f"local-volumes/replicas/{workload.claim.volume_name()}.ext4"
+    wait_until(lambda: find_row(replica_file), "the replica has the row", interval=1)
+
+    # Metadata that ext4 writes late would keep the volume from being idle.
+    workload.shell("sync -f /data")
+    time.sleep(7)
+    return workload, replica_file
+
+
+@pytest.mark.xfail(
+    raises=AssertionError, reason="A switchover promotes the replica without comparing it."
+)
+def test_replica_data(cluster: LocalCluster, namespace: Namespace) -> None:
+    """After a drain, the application has its data, also if the replica was damaged."""
+    workload, replica_file = start_idle(cluster, namespace)
+    damage_row(replica_file)
+
+    result = cluster.orlop("drain", "node-1", "--ignore-daemonsets", check=False)
+    uncordon(cluster, "node-1")
+
+    assert workload.shell("cat /data/row") == ROW, result
+
+
+@pytest.mark.xfail(
+    raises=AssertionError,
+    reason="A node confirms an idle replica from memory, without looking at its file.",
+)
+def test_replica_deleted(cluster: LocalCluster, namespace: Namespace) -> None:
+    """A replica whose file is gone is copied again, or is not shown as current."""
+    workload, replica_file = start_idle(cluster, namespace)
+    replica_file.unlink()
+
+    for attempt in eventually(30, interval=5):
+        with attempt:
+            copies = list(
+                cluster.data_dir.glob(f"nodes/*/local-volumes/replicas/{replica_file.name}")
+            )
+            assert copies or workload.claim.status().get("state") != "current"

@@ -1,0 +1,43 @@
+"""The node of the replica has disk space, but no memory for the pod. A third node is empty.
+
+See lvm-localpv#182 and local-path-provisioner#476.
+"""
+
+import time
+
+import pytest
+
+from lab import manifests
+from lab.cluster import Cluster, Namespace
+from lab.waiting import eventually
+from trials.replicas.workloads import start_on, start_workload
+
+
+def most_of_the_memory(cluster: Cluster) -> str:
+    """Returns a quantity of which a node can satisfy one request, but not two."""
+    allocatable = cluster.api.get("/api/v1/nodes/node-1")["status"]["allocatable"]["memory"]
+    number = allocatable.rstrip("KMGi")
+    unit = allocatable.removeprefix(number)
+    return f"{int(number) * 6 // 10}{unit}"
+
+
+@pytest.mark.xfail(
+    raises=AssertionError,
+    reason="The placement of replicas copies only some rules of the scheduler, and not requests.",
+)
+def test_no_room_for_pod(cluster: Cluster, namespace: Namespace) -> None:
+    """The application runs after a drain, because one of the other nodes has room for it."""
+    large = {"resources": {"requests": {"memory": most_of_the_memory(cluster)}}}
+    workload = start_workload(namespace, "node-1", container=large)
+    replica = workload.claim.wait_until_protected().replica
+    neighbour = manifests.deployment("neighbour", manifests.pod_spec(manifests.SLEEP, large))
+    start_on(namespace, replica, "neighbour", neighbour)
+
+    # The controller gets time to choose another node for the replica.
+    time.sleep(10)
+    workload.claim.wait_until_protected()
+    result = cluster.orlop("drain", "node-1", "--ignore-daemonsets", check=False)
+
+    for attempt in eventually(40, interval=5):
+        with attempt:
+            assert workload.running_pod(), f"{result}\n{workload.describe()}"
