@@ -1,4 +1,4 @@
-"""The lab of e2e/networks, and the commands that run on its machines."""
+"""The hosts of e2e/lab, and the commands that run on its machines."""
 import contextlib
 import ctypes
 import os
@@ -12,7 +12,7 @@ from pathlib import Path
 
 from history import now, wait_until
 
-LAB = Path(__file__).resolve().parent.parent / 'networks/lab'
+LAB = Path(__file__).resolve().parent.parent / 'hosts'
 CLONE_NEWNET = 0x40000000
 DISK_SIZE = '4G'
 
@@ -91,11 +91,10 @@ class Network:
         for name in [name for name in os.environ if name.lower().endswith('_proxy')]:
             del os.environ[name]
         sys.path.append(str(LAB.parent))
-        # The module reads LAB_DIR when it is imported.
-        import machines
-        self.machines = machines
+        from lab.hosts import Lab
 
         self.lab('up', '--owner', os.getpid(), '--disk', DISK_SIZE, '--clocks', *sites)
+        self.machine = Lab(directory).machine
         self.read_addresses()
 
     def lab(self, *words):
@@ -115,15 +114,14 @@ class Network:
 
     def root(self, machine):
         """Returns the root directory of a machine, or None if it is off."""
-        pid = self.machines.init_pid(machine)
+        pid = self.machine(machine).find_pid()
         return Path(f'/proc/{pid}/root') if pid else None
 
     def start(self, machine, command, folder='/', stdin='', variables=()):
         """Starts a shell command as root of a machine. `variables` have the form NAME=VALUE."""
-        try:
-            prefix = [*self.machines.enter(machine), 'env', f'--chdir={folder}', 'TMPDIR=/run', *variables]
-        except SystemExit:
-            prefix = ['sh', '-c', f'echo "{machine} is off" >&2; exit 255']
+        enter = self.machine(machine).run
+        defaults = [f'{name}={value}' for name, value in enter.env.items()]
+        prefix = enter.argv('env', '--unset=KUBECONFIG', f'--chdir={folder}', 'TMPDIR=/run', *defaults, *variables)
         return Process(prefix, command, folder, stdin)
 
     def run(self, machine, command, seconds=60, **options):
@@ -143,7 +141,7 @@ class Network:
 
     def enter(self, machine):
         """Moves the calling thread, and the threads that it starts later, to the network of a machine."""
-        with open(f'/proc/{self.machines.init_pid(machine)}/ns/net') as namespace:
+        with open(f'/proc/{self.machine(machine).pid}/ns/net') as namespace:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), f'cannot enter the network of {machine}')
 

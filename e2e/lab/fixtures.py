@@ -12,6 +12,7 @@ import pytest
 from lab import images, resolver, sandbox
 from lab.app import App
 from lab.cluster import Namespace
+from lab.hosts import Labs
 from lab.local_cluster import LocalCluster, LocalClusters
 
 
@@ -62,3 +63,10 @@ def clusters(work: Path) -> Iterator[LocalClusters]:
     """Starts clusters for this test alone, which it may stop, configure or damage."""
     with contextlib.closing(LocalClusters(work)) as clusters:
         yield clusters
+
+
+@pytest.fixture
+def labs(work: Path) -> Iterator[Labs]:
+    """Boots simulated hosts for this test alone, which can lose their network, disk or power."""
+    with contextlib.closing(Labs(work)) as labs:
+        yield labs

@@ -18,6 +18,7 @@ import tempfile
 from pathlib import Path
 
 from lab import cgroups, needs
+from lab.simulation import disks
 
 # Names the directory of the sandbox, and is set only inside of it.
 DIRECTORY_VARIABLE = "ORLOP_TEST_SANDBOX"
@@ -80,6 +81,7 @@ def _environment(work: Path) -> dict[str, str]:
 def _clean_up(work: Path) -> None:
     roots = cgroups.roots_of_processes(Path("/proc"))
     cgroups.thaw(roots)
+    disks.thaw_mounts(str(work.parent / "lab-"))
 
     # For process 1, -1 means the other processes of its own PID namespace.
     with contextlib.suppress(ChildProcessError, ProcessLookupError):

@@ -1,4 +1,4 @@
-//! Hosts of `e2e/networks/lab` in one network without an uplink.
+//! Hosts of `e2e/hosts` in one network without an uplink.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -34,7 +34,7 @@ impl Lab {
         Lab::with_site(&format!("{}=public", hosts.join(","))).await
     }
 
-    /// Creates a lab with one site, in the syntax of `lab up`. Needs root.
+    /// Creates a lab with one site, in the syntax of `e2e/hosts up`. Needs root.
     pub async fn with_site(site: &str) -> Result<Lab> {
         // `/tmp` can be in memory.
         let directory = tempfile::Builder::new().prefix("orlop-bench-").tempdir_in("/var/tmp")?.keep();
@@ -48,9 +48,9 @@ impl Lab {
         &self.directory
     }
 
-    /// Returns the program `lab`.
+    /// Returns the program `e2e/hosts`.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(format!("{E2E}/networks/lab"));
+        let mut command = Command::new(format!("{E2E}/hosts"));
         // A host trusts the certificates in its own `/etc`.
         command.env("LAB_DIR", &self.directory).env_remove("SSL_CERT_FILE").stdin(Stdio::null());
         command
@@ -65,7 +65,7 @@ impl Lab {
     pub async fn hosts(&self) -> Result<Vec<Host>> {
         let host = |row: &str| {
             let [name, _site, address, ..] = row.split_whitespace().collect::<Vec<_>>()[..] else {
-                bail!("unexpected row of `lab hosts`: {row}");
+                bail!("unexpected row of `e2e/hosts hosts`: {row}");
             };
             let init = std::fs::read_to_string(self.directory.join(name).join("init"))?;
             let init = init.split_whitespace().next().context("the host is off")?.parse()?;
@@ -88,7 +88,7 @@ impl Lab {
 // === impl Host ===
 
 impl Host {
-    /// Runs a shell script, and returns its output. Unlike `lab run`, this adds no time worth measuring.
+    /// Runs a shell script, and returns its output. Unlike `e2e/hosts run`, this adds no time worth measuring.
     pub async fn run(&self, script: &str) -> Result<String> {
         let mut command = Command::new("nsenter");
         command.arg(format!("--target={}", self.init)).args(["--net", "--uts", "--ipc", "--mount", "--pid"]);
