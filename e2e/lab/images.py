@@ -40,6 +40,15 @@ def file(
     return _header(name, size=len(data), mode=mode, uid=uid, gid=gid), data
 
 
+@functools.cache
+def compiled(source: Path) -> Entry:
+    """Compiles NAME.c to the static program /bin/NAME. Needs cc."""
+    with tempfile.TemporaryDirectory() as folder:
+        program = Path(folder) / source.stem
+        run("cc", "-O1", "-static", "-pthread", "-o", program, source)
+        return file(f"bin/{source.stem}", program.read_bytes(), 0o755)
+
+
 def symlink(name: str, target: str) -> Entry:
     return _header(name, type=tarfile.SYMTYPE, mode=0o777, linkname=target), b""
 

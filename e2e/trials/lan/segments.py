@@ -1,129 +1,211 @@
-"""Not a case: Ethernet segments with dnsmasq as their router.
+"""Ethernet segments with dnsmasq as their router.
 
-A segment is a bridge in the network namespace of the cases, so a case is a machine on it, with the address of the router.
+A segment is a bridge in the network namespace of the test. So the test is a machine on the
+segment, with the address of the router.
 """
+
 import contextlib
 import itertools
-import os
 import re
-import shutil
+import signal
 import socket
 import struct
-import subprocess
+import threading
 import time
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from operations import hosts
+from lab.commands import Process, run, shell
+from lab.hosts import Host
+from lab.waiting import eventually, wait_until
+from trials.lan.interfaces import RETRY_SECONDS, Interface
 
-NUMBERS = itertools.count(1)
-# That of the bridges of operations/hosts.py.
-ROUTER_MAC = '02:00:00:00:00:fe'
-ETH_P_ALL = 3
-# The type of the frame, and the start of a packet about IPv4 on Ethernet.
-ARP = struct.pack('!HHHBB', 0x806, 1, 0x800, 6, 4)
+# The router of the fixture `lan` reserves an address for this client.
+RESERVED_MAC = "02:4c:41:4e:00:01"
+RESERVED_NUMBER = 10
+# The MAC address that the lab gives to the bridge of a LAN.
+ROUTER_MAC = "02:00:00:00:00:fe"
 # dnsmasq has no shorter leases than 2 minutes, so it asks for an early renewal.
 RENEWAL_SECONDS = 8
 
+ETH_P_ALL = 3
+BROADCAST_MAC = b"\xff" * 6
+# The type of the frame, and the header of a packet about IPv4 on Ethernet (RFC 826).
+ARP_REQUEST = struct.pack("!HHHBBH", 0x806, 1, 0x800, 6, 4, 1)
+ARP_REPLY = struct.pack("!HHHBBH", 0x806, 1, 0x800, 6, 4, 2)
+ARP_HEADER = slice(12, 22)
+ARP_SENDER_ADDRESS = slice(28, 32)
 
-def trials():
-    return ()
+_numbers = itertools.count(1)
 
 
 class Segment:
-    """`parent` is the name of its interface on the hosts, and `ports` has the other end of that for each host."""
+    """The network PREFIX.0/24. `parent` is the name of its interface on the hosts."""
 
-    def __init__(self, t, bridge, prefix, parent, ports):
-        self.t = t
+    def __init__(self, folder: Path, bridge: str, prefix: str, parent: str) -> None:
         self.bridge = bridge
         self.prefix = prefix
         self.parent = parent
-        self.ports = ports
-        self.router = prefix + '.254'
-        self.log = Path(t.work, bridge + '.log')
-        self.dnsmasq = None
+        self.router = self.address(254)
+        # The other end of each host's parent interface.
+        self.ports: dict[Host, str] = {}
+        self._log = folder / f"{bridge}.log"
+        self._dnsmasq: Process | None = None
 
-    def address(self, number):
-        """Returns an address of the segment. DHCP has those from 20 to 199."""
-        return f'{self.prefix}.{number}'
+    def address(self, number: int) -> str:
+        """Returns an address of the segment. DHCP uses the numbers from 20 to 199."""
+        return f"{self.prefix}.{number}"
 
-    def start_dhcp(self, reservations={}):
-        """Like a home router, it also offers itself as default gateway and name server."""
-        program = shutil.which('dnsmasq', path=os.environ['PATH'] + ':/usr/sbin')
-        if not program:
-            raise RuntimeError('needs dnsmasq')
-
-        self.log.write_text('')
-        self.dnsmasq = subprocess.Popen([
-            program, '--keep-in-foreground', '--conf-file=/dev/null', '--user=root', '--pid-file=', '--port=0', '--no-ping',
-            f'--interface={self.bridge}', '--bind-interfaces', f'--log-facility={self.log}', f'--dhcp-leasefile={self.log}.leases',
-            '--dhcp-authoritative', f'--dhcp-range={self.address(20)},{self.address(199)},2m',
-            f'--dhcp-option=option:T1,{RENEWAL_SECONDS}', f'--dhcp-option=option:dns-server,{self.router}',
-            *(f'--dhcp-host={mac},{address}' for mac, address in reservations.items()),
-        ], stdin=subprocess.DEVNULL)
-        if not self.t.until(lambda: 'IP range' in self.log.read_text(), 20, 0.1):
-            raise RuntimeError('dnsmasq does not start: ' + self.log.read_text())
-
-    def stop_dhcp(self):
-        if self.dnsmasq:
-            self.dnsmasq.terminate()
-            self.dnsmasq.wait()
-
-    def messages(self, mac):
-        """Returns the DHCP messages from and to a client since the start of the server, such as 'DISCOVER' and 'ACK 10.0.0.20'."""
-        found = re.findall(rf'DHCP([A-Z]+)\(\w+\) ([\d.]+ )?{mac}', self.log.read_text())
-        return [f'{kind} {address}'.strip() for kind, address in found]
-
-    def plug(self, host):
+    def plug(self, host: Host) -> None:
         """Gives a host the parent interface, without an address."""
-        port = f'{self.bridge}{host.name}'
-        hosts.sh(f'ip link add {port} type veth peer name {self.parent} netns {host.init} && ip link set {port} master {self.bridge} up')
-        host.run(f'ip link set {self.parent} up')
+        port = f"{self.bridge}{host.name}"
+        shell(f"""
+            ip link add {port} type veth peer name {self.parent} netns {host.pid}
+            ip link set {port} master {self.bridge} up
+        """)
+        host.run("ip", "link", "set", self.parent, "up")
         self.ports[host] = port
 
-    def unplug(self, host):
+    def unplug(self, host: Host) -> None:
         """Deletes the parent interface. The kernel deletes its macvlan links too."""
-        hosts.sh(f'ip link del {self.ports.pop(host)}')
+        run("ip", "link", "del", self.ports.pop(host))
 
-    def send(self, destination, port, text):
+    def send(self, destination: str, port: int, text: str) -> None:
         """Sends a datagram, also to a broadcast or multicast address."""
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
             sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
             sender.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, self.bridge.encode())
             sender.sendto(text.encode(), (destination, port))
 
-    def holders(self, address, seconds=0.2):
-        """Returns the names of the hosts from whose interface something answers ARP for an address."""
-        return [host.name for host in self.ports if self.answers_arp(host, address, seconds)]
+    # === DHCP ===
 
-    def answers_arp(self, host, address, seconds=0.2):
-        # The request bypasses the bridge: two holders with one MAC address differ only in their ports.
-        mac = bytes.fromhex(ROUTER_MAC.replace(':', ''))
+    def start_dhcp(self, reservations: Mapping[str, str] | None = None) -> None:
+        """Starts a server that, like a home router, offers itself as gateway and name server."""
+        self._log.write_text("")
+        dnsmasq = run.start(
+            "dnsmasq",
+            "--keep-in-foreground",
+            "--conf-file=/dev/null",
+            "--user=root",
+            "--pid-file=",
+            "--port=0",
+            "--no-ping",
+            f"--interface={self.bridge}",
+            "--bind-interfaces",
+            f"--log-facility={self._log}",
+            f"--dhcp-leasefile={self._log}.leases",
+            "--dhcp-authoritative",
+            f"--dhcp-range={self.address(20)},{self.address(199)},2m",
+            f"--dhcp-option=option:T1,{RENEWAL_SECONDS}",
+            f"--dhcp-option=option:dns-server,{self.router}",
+            *(f"--dhcp-host={mac},{address}" for mac, address in (reservations or {}).items()),
+        )
+        self._dnsmasq = dnsmasq
+        wait_until(
+            lambda: "IP range" in self._log.read_text(),
+            "dnsmasq runs",
+            interval=0.1,
+            details=lambda: dnsmasq.output,
+        )
+
+    def stop_dhcp(self) -> None:
+        if self._dnsmasq:
+            self._dnsmasq.send_signal(signal.SIGTERM)
+            self._dnsmasq.wait(check=False)
+
+    def messages(self, link: Interface) -> list[str]:
+        """Returns a client's messages since the server started, such as "ACK 10.0.0.20"."""
+        found = re.findall(rf"DHCP([A-Z]+)\(\w+\) ([\d.]+ )?{link.mac}", self._log.read_text())
+        return [f"{kind} {address}".strip() for kind, address in found]
+
+    def acknowledgements(self, link: Interface) -> int:
+        """Returns how often the server has granted or renewed the lease of a link."""
+        return self.messages(link).count(f"ACK {link.address}")
+
+    def assert_renews(self, link: Interface, timeout: float = RETRY_SECONDS) -> None:
+        """Asserts that a lease is renewed after this call has begun."""
+        before = self.acknowledgements(link)
+        for attempt in eventually(timeout):
+            with attempt:
+                assert self.acknowledgements(link) > before, self.messages(link)
+
+    # === Holders of an address ===
+
+    def holders(self, address: str, seconds: float = 0.2) -> list[Host]:
+        """Returns the hosts behind whose port something answers ARP for an address."""
+        return [host for host in self.ports if self._answers_arp(host, address, seconds)]
+
+    def assert_removed(self, link: Interface, host: Host) -> None:
+        """Asserts that a host drops a link, in all its network namespaces, and its route."""
+        # A parent lists the MAC addresses of its macvlan links that are up.
+        script = f"bridge fdb show dev {self.parent}; ip -o link; ip -4 route show table all"
+        for attempt in eventually(interval=1):
+            with attempt:
+                assert not self._answers_arp(host, link.address, 0.2)
+                words = host.shell(script).stdout.split()
+                assert link.mac not in words
+                assert link.address not in words
+
+    @contextlib.contextmanager
+    def assert_single_holder(self, address: str) -> Iterator[None]:
+        """Lets an address move while the block runs, but no former holder may answer again."""
+        order: list[Host] = []
+        stopped = threading.Event()
+
+        def watch() -> None:
+            while not stopped.wait(0.05):
+                for host in self.holders(address, 0.1):
+                    if order[-1:] != [host]:
+                        order.append(host)
+
+        wait_until(lambda: self.holders(address), f"a host answers ARP for {address}", 10)
+        with ThreadPoolExecutor(1) as pool:
+            watching = pool.submit(watch)
+            try:
+                yield
+            finally:
+                stopped.set()
+                watching.result()
+                # A second holder also explains a failure of the block.
+                assert len(order) == len(set(order)), f"{order[:6]} answered for {address} in turn"
+
+    def _answers_arp(self, host: Host, address: str, seconds: float) -> bool:
+        mac = bytes.fromhex(ROUTER_MAC.replace(":", ""))
+        sender = mac + socket.inet_aton(self.router)
         target = socket.inet_aton(address)
-        request = b'\xff' * 6 + mac + ARP + b'\0\1' + mac + socket.inet_aton(self.router) + bytes(6) + target
 
-        with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as link, contextlib.suppress(socket.timeout):
-            link.bind((self.ports[host], ETH_P_ALL))
-            link.send(request)
-            end = time.monotonic() + seconds
-            while (remaining := end - time.monotonic()) > 0:
-                link.settimeout(remaining)
-                frame, (_, _, direction, *_) = link.recvfrom(64)
-                if direction != socket.PACKET_OUTGOING and frame[12:22] == ARP + b'\0\2' and frame[28:32] == target:
+        # The request bypasses the bridge: holders with one MAC address differ only in their ports.
+        with (
+            socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as port,
+            contextlib.suppress(TimeoutError),
+        ):
+            port.bind((self.ports[host], ETH_P_ALL))
+            port.send(BROADCAST_MAC + mac + ARP_REQUEST + sender + bytes(6) + target)
+
+            deadline = time.monotonic() + seconds
+            while (remaining := deadline - time.monotonic()) > 0:
+                port.settimeout(remaining)
+                frame, (_, _, direction, *_) = port.recvfrom(64)
+                is_reply = frame[ARP_HEADER] == ARP_REPLY and frame[ARP_SENDER_ADDRESS] == target
+                if is_reply and direction != socket.PACKET_OUTGOING:
                     return True
         return False
 
 
 @contextlib.contextmanager
-def private(t):
-    """Yields a segment for one case. It has no hosts and no DHCP server yet."""
-    number = next(NUMBERS)
-    made = Segment(t, f'lan{number}', f'10.78.{number}', f'enp{number}s0', {})
-    hosts.sh(f'''set -e; ip link add {made.bridge} address {ROUTER_MAC} type bridge
-        ip addr add {made.router}/24 dev {made.bridge}; ip link set {made.bridge} up''')
+def empty_segment(folder: Path) -> Iterator[Segment]:
+    """Yields a segment without hosts and without a DHCP server."""
+    number = next(_numbers)
+    segment = Segment(folder, f"seg{number}", f"10.78.{number}", f"enp{number}s0")
+    shell(f"""
+        ip link add {segment.bridge} up address {ROUTER_MAC} type bridge
+        ip addr add {segment.router}/24 dev {segment.bridge}
+    """)
     try:
-        yield made
+        yield segment
     finally:
-        made.stop_dhcp()
-        for host in list(made.ports):
-            made.unplug(host)
-        hosts.sh(f'ip link del {made.bridge}')
+        segment.stop_dhcp()
+        for host in list(segment.ports):
+            segment.unplug(host)
+        run("ip", "link", "del", segment.bridge)
