@@ -39,7 +39,7 @@ data:
       web.sh: {file: web.sh}
       db.sh: {file: db.sh}
     volumes:
-      pgdata: {x-orlop: {size: 64Mi}}
+      pgdata: {}
   .env: |
     PASSWORD=tulip1
   web.sh: |

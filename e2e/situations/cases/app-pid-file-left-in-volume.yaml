@@ -27,7 +27,7 @@ data:
         volumes: ['scratch:/app/tmp']
         restart: always
     volumes:
-      scratch: {x-orlop: {size: 64Mi}}
+      scratch: {}
     configs:
       start.sh: {file: start.sh}
   start.sh: |

@@ -26,7 +26,7 @@ data:
         x-orlop: {host: '${NS}.example.com', port: 8080}
         restart: always
     volumes:
-      assets: {x-orlop: {size: 64Mi, backup: false}}
+      assets: {x-orlop: {backup: false}}
   Dockerfile: |
     FROM box:1
     COPY index.html /www/index.html

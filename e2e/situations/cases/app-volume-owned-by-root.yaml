@@ -27,4 +27,4 @@ data:
         volumes: ['storage:/data']
         restart: always
     volumes:
-      storage: {x-orlop: {size: 64Mi}}
+      storage: {}

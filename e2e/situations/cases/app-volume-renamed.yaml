@@ -27,4 +27,4 @@ data:
         volumes: ['pgdata:/var/lib/db']
         restart: always
     volumes:
-      pgdata: {x-orlop: {size: 64Mi}}
+      pgdata: {}

@@ -32,7 +32,7 @@ data:
         depends_on: [web]
         restart: always
     volumes:
-      uploads: {x-orlop: {size: 64Mi}}
+      uploads: {}
     configs:
       web.sh: {file: web.sh}
       worker.sh: {file: worker.sh}

@@ -33,7 +33,7 @@ data:
         depends_on: [db]
         restart: always
     volumes:
-      dumps: {x-orlop: {size: 64Mi}}
+      dumps: {}
     configs:
       dump.sh: {file: dump.sh}
   dump.sh: |

@@ -17,7 +17,7 @@ apiVersion: v1
 kind: PersistentVolume
 metadata: {name: photos-${NS}}
 spec:
-  capacity: {storage: 16Mi}
+  capacity: {storage: 1Gi}
   accessModes: [ReadWriteOnce]
   storageClassName: manual-${NS}
   hostPath: {path: /run/photos-${NS}, type: DirectoryOrCreate}
@@ -29,7 +29,7 @@ spec:
   accessModes: [ReadWriteOnce]
   storageClassName: manual-${NS}
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -37,7 +37,7 @@ metadata: {name: pictures}
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: apps/v1
 kind: Deployment

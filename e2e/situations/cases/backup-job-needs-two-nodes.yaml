@@ -18,7 +18,7 @@ metadata: {name: orders}
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -26,7 +26,7 @@ metadata: {name: uploads}
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: apps/v1
 kind: Deployment

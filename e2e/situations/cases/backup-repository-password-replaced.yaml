@@ -25,7 +25,7 @@ metadata: {name: repository}
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: batch/v1
 kind: CronJob

@@ -22,7 +22,7 @@ metadata: {name: orders}
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: apps/v1
 kind: Deployment

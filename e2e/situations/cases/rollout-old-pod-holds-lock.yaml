@@ -19,7 +19,7 @@ metadata: {name: series}
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: apps/v1
 kind: Deployment

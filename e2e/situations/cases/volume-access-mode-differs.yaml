@@ -13,7 +13,7 @@ apiVersion: v1
 kind: PersistentVolume
 metadata: {name: 'disk-${NS}'}
 spec:
-  capacity: {storage: 16Mi}
+  capacity: {storage: 1Gi}
   accessModes: [ReadWriteOnce]
   storageClassName: manual-${NS}
   hostPath: {path: '/run/disk-${NS}', type: DirectoryOrCreate}
@@ -25,7 +25,7 @@ spec:
   accessModes: [ReadWriteMany]
   storageClassName: manual-${NS}
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: apps/v1
 kind: Deployment

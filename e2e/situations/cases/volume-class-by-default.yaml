@@ -6,14 +6,14 @@
 # cause: {object: persistentvolumeclaim/archive, field: spec.storageClassName}
 # says: ['class.*(match|differ|\bnone\b|empty|"")|\b(no|without|different|another)\b.{0,12}class', 'disk-${NS}|volumeName|PersistentVolume\b']
 # shows: 'has ''phase: Pending'' pvc/archive && has ''phase: Pending'' pods && event Warning && sleep 10'
-# fix: 'orlop delete pvc archive && orlop apply -f - <<<''{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: archive}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}, storageClassName: "", volumeName: disk-${NS}}}'''
+# fix: 'orlop delete pvc archive && orlop apply -f - <<<''{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: archive}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, storageClassName: "", volumeName: disk-${NS}}}'''
 # fixed: up deployment/files
 # automatic: false
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: 'disk-${NS}'}
 spec:
-  capacity: {storage: 16Mi}
+  capacity: {storage: 1Gi}
   accessModes: [ReadWriteOnce]
   persistentVolumeReclaimPolicy: Retain
   hostPath: {path: '/run/disk-${NS}', type: DirectoryOrCreate}
@@ -25,7 +25,7 @@ spec:
   accessModes: [ReadWriteOnce]
   volumeName: disk-${NS}
   resources:
-    requests: {storage: 16Mi}
+    requests: {storage: 1Gi}
 ---
 apiVersion: apps/v1
 kind: Deployment
