@@ -1,4 +1,4 @@
-"""Volumes above 64Mi are thin, and the node that serves them over NFS mounts them differently."""
+"""Volumes above 64Mi are thin. NFS then exports a subdirectory, which has other file handles."""
 
 from lab import manifests
 from lab.guest import Guest
