@@ -212,6 +212,8 @@ fn reads_pod_identities(info: &RequestInfo) -> bool {
 }
 
 /// Whether the path matches the scope of the resource.
+///
+/// The request was authorized in the namespace of its path, so it must not reach an object outside of that namespace.
 fn scope_matches(resource: &Resource, request: &ParsedRequest) -> bool {
     let info = &request.info;
     match (resource.namespaced(), info.namespace.is_empty()) {
@@ -219,7 +221,8 @@ fn scope_matches(resource: &Resource, request: &ParsedRequest) -> bool {
         (true, true) => {
             matches!(info.verb, RequestVerb::List | RequestVerb::Watch | RequestVerb::DeleteCollection)
         }
-        (false, false) => resource.behavior.is(kinds::NAMESPACE),
+        // A Namespace is authorized in itself, but no Namespace is in another namespace.
+        (false, false) => resource.behavior.is(kinds::NAMESPACE) && !info.is_in_namespace,
         _ => true,
     }
 }

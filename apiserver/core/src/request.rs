@@ -79,6 +79,8 @@ pub struct RequestInfo {
     pub proxy_path: String,
     /// The namespace; for a Namespace itself, its name.
     pub namespace: String,
+    /// Whether the resource follows `namespaces/NAME/` in the path. False for a Namespace itself.
+    pub is_in_namespace: bool,
     /// The object's name.
     pub name: String,
     /// The parsed options in the query.

@@ -31,6 +31,7 @@ pub(super) fn parse(method: &Method, path: &str, query: &str) -> Result<RequestI
         subresource: String::new(),
         proxy_path: String::new(),
         namespace: String::new(),
+        is_in_namespace: false,
         name: String::new(),
         options,
         raw_query: query.to_owned(),
@@ -100,6 +101,7 @@ fn parse_resource(info: &mut RequestInfo, mut parts: &[Cow<'_, str>]) -> usize {
     if parts[0] == "namespaces" && parts.len() > 1 {
         info.namespace = parts[1].as_ref().to_owned();
         if parts.len() > 2 && !NAMESPACE_SUBRESOURCES.contains(&parts[2].as_ref()) {
+            info.is_in_namespace = true;
             parts = &parts[2..];
         }
     }
