@@ -138,14 +138,19 @@ fn has(list: &[String], value: &str) -> bool {
 }
 
 /// Whether the resource pattern of a rule matches `resource` and `subresource`.
+///
+/// As in Kubernetes, the pattern is compared with the joined text `RESOURCE/SUBRESOURCE`, so an access review may have
+/// both parts in `resource`. Only `*/SUBRESOURCE` needs them apart.
 pub fn resource_matches(rule: &str, resource: &str, subresource: &str) -> bool {
     if rule == "*" {
         return true;
     }
-    match rule.split_once('/') {
-        None => subresource.is_empty() && rule == resource,
-        Some((r, s)) => s == subresource && !subresource.is_empty() && (r == "*" || r == resource),
+    if subresource.is_empty() {
+        return rule == resource;
     }
+
+    let parent = rule.strip_suffix(subresource).and_then(|rest| rest.strip_suffix('/'));
+    parent.is_some_and(|parent| parent == "*" || parent == resource)
 }
 
 /// Whether the path pattern of a rule matches `path`.
@@ -417,6 +422,28 @@ mod tests {
         assert!(is_allowed(&bot, "delete", "a secrets x"));
         assert!(!is_allowed(&bot, "delete", "a secrets y"));
         assert!(!is_allowed(&bot, "delete", "b secrets x"));
+    }
+
+    #[test]
+    fn rule_is_compared_with_the_joined_resource() {
+        for (rule, resource, subresource, expected) in [
+            ("pods/status", "pods", "status", true),
+            ("pods/status", "pods/status", "", true),
+            ("userextras/example.com/team", "userextras", "example.com/team", true),
+            ("userextras/example.com/team", "userextras/example.com", "team", true),
+            ("*/status", "pods", "status", true),
+            ("*/status", "pods/status", "", false),
+            ("pods", "pods/status", "", false),
+            ("pods", "pods", "status", false),
+            ("pods/*", "pods", "status", false),
+            ("pods/status", "pods", "", false),
+        ] {
+            assert_eq!(
+                resource_matches(rule, resource, subresource),
+                expected,
+                "{rule}: {resource} {subresource}"
+            );
+        }
     }
 
     #[test]
