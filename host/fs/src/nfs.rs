@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -32,6 +33,10 @@ const SQUASH_ALL: u32 = 0x4 | 0x8;
 const NO_SUBTREE_CHECK: u32 = 0x400;
 const HAS_FSID: u32 = 0x2000;
 const NOBODY: u32 = 65534;
+/// Types of the part of a file handle that identifies its export, from the kernel's `fs/nfsd/nfsfh.h`.
+const FSID_NUM: u8 = 1;
+const FSID_UUID16: u8 = 6;
+const FSID_UUID16_INUM: u8 = 7;
 const THREADS: &str = "8";
 const MIN_GRACE_SECONDS: u32 = 10;
 const MAX_HOSTNAME_BYTES: usize = 64;
@@ -217,24 +222,35 @@ fn set_clients(clients: &BTreeSet<IpAddr>) -> io::Result<()> {
 }
 
 fn add_exports(root: &Path, export: &Path, key: u128) -> io::Result<()> {
-    let encode = |path: &Path| {
-        let bytes = path.as_os_str().as_encoded_bytes().iter();
-        bytes.fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
-    };
-    let root = encode(root);
-    let export = encode(export);
+    let inode = fs::metadata(export)?.ino();
+    export_entries(root, export, inode, key).iter().try_for_each(|(cache, entry)| write_cache(cache, entry))
+}
 
-    // Clients begin at the export with the number 0. File handles of type 1 have a number, those of type 6 a UUID.
-    let flags = READ_ONLY | SQUASH_ALL | NO_SUBTREE_CHECK | HAS_FSID;
-    write_cache("nfsd.export", &format!("{DOMAIN} {root} {NEVER} {flags} {NOBODY} {NOBODY} 0"))?;
-    write_cache("nfsd.fh", &format!(r"{DOMAIN} 1 \x00000000 {NEVER} {root}"))?;
+/// Returns the entries that export the directory with this inode, each after the name of its cache.
+///
+/// Every file handle that the kernel can issue needs an entry. For a missing entry the kernel asks `rpc.mountd`, which
+/// does not run, and the client waits forever.
+fn export_entries(root: &Path, export: &Path, inode: u64, key: u128) -> [(&'static str, String); 5] {
+    let encode =
+        |bytes: &[u8]| bytes.iter().fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}"));
+    let root = encode(root.as_os_str().as_encoded_bytes());
+    let export = encode(export.as_os_str().as_encoded_bytes());
+    let uuid = encode(&key.to_be_bytes());
+    let inode_and_uuid = encode(&[inode.to_ne_bytes().as_slice(), &key.to_be_bytes()].concat());
+    let root_flags = READ_ONLY | SQUASH_ALL | NO_SUBTREE_CHECK | HAS_FSID;
 
-    let uuid = format!(r"\x{key:032x}");
-    write_cache(
-        "nfsd.export",
-        &format!("{DOMAIN} {export} {NEVER} {NO_SUBTREE_CHECK} {NOBODY} {NOBODY} 0 uuid {uuid}"),
-    )?;
-    write_cache("nfsd.fh", &format!("{DOMAIN} 6 {uuid} {NEVER} {export}"))
+    [
+        // Clients begin at the export with the number 0.
+        ("nfsd.export", format!("{DOMAIN} {root} {NEVER} {root_flags} {NOBODY} {NOBODY} 0")),
+        ("nfsd.fh", format!(r"{DOMAIN} {FSID_NUM} \x00000000 {NEVER} {root}")),
+        (
+            "nfsd.export",
+            format!("{DOMAIN} {export} {NEVER} {NO_SUBTREE_CHECK} {NOBODY} {NOBODY} 0 uuid {uuid}"),
+        ),
+        // The UUID identifies the root of a file system. A subdirectory, as in a thin volume, also needs its inode.
+        ("nfsd.fh", format!("{DOMAIN} {FSID_UUID16} {uuid} {NEVER} {export}")),
+        ("nfsd.fh", format!("{DOMAIN} {FSID_UUID16_INUM} {inode_and_uuid} {NEVER} {export}")),
+    ]
 }
 
 // === impl Host ===

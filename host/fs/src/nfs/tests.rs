@@ -19,6 +19,20 @@ fn shell(script: &str) {
 }
 
 #[test]
+fn file_handles_of_a_whole_file_system_and_of_a_subdirectory_are_registered() {
+    let entries = export_entries(Path::new("/r"), Path::new("/r/e"), 0x0102, KEY);
+    let handles = entries.into_iter().filter(|(cache, _)| *cache == "nfsd.fh").map(|(_, entry)| entry);
+
+    let inode = if cfg!(target_endian = "little") { "0201000000000000" } else { "0000000000000102" };
+    let expected = [
+        format!(r"orlop 1 \x00000000 {NEVER} \x2f72"),
+        format!(r"orlop 6 \x0123456789abcdef0011223344556677 {NEVER} \x2f722f65"),
+        format!(r"orlop 7 \x{inode}0123456789abcdef0011223344556677 {NEVER} \x2f722f65"),
+    ];
+    assert_eq!(Vec::from_iter(handles), expected);
+}
+
+#[test]
 #[ignore = "long tier: cargo xtask nightly --only vm"]
 fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
     assert!(is_supported(Role::Server).unwrap() && is_supported(Role::Client).unwrap());
