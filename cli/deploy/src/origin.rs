@@ -1,13 +1,16 @@
 //! Where a project is and how it was loaded, and whether that differs from the last deployment.
 
+mod git;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use api_typed::app::Commit;
 use compose_model::{Options, Project};
 use explain_types::shell::quote;
 use serde::{Deserialize, Serialize};
+
+use self::git::WorkTree;
 
 /// Maximum number of characters of the subject of a commit.
 const MAX_SUBJECT: usize = 200;
@@ -75,25 +78,16 @@ fn remote_name(url: &str) -> String {
     parts[parts.len().saturating_sub(2)..].join("/").to_lowercase()
 }
 
-/// Returns the output of Git, if it is installed and succeeds.
-fn run_git(directory: &Path, arguments: &[&str]) -> Option<String> {
-    // Error ignored: a deployment does not need Git.
-    let output = Command::new("git").current_dir(directory).args(arguments).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-}
-
 // === impl Repository ===
 
 impl Repository {
     /// Returns the repository that tracks a directory, if Git is installed and can read it.
     fn of(directory: &Path) -> Option<Self> {
-        // Error ignored: without a repository, the names of the services identify the project.
-        let directory = directory.canonicalize().ok()?;
-        let root = directory.ancestors().find(|it| it.join(".git").exists())?;
-        let git = |arguments: &[&str]| run_git(root, arguments);
+        let work_tree = WorkTree::around(directory)?;
+        let git = |arguments: &[&str]| work_tree.git(arguments);
 
         // This fails for a directory that is not committed, such as one in a home directory that is a repository.
-        let path = relative(&directory, root);
+        let path = work_tree.project.clone();
         let tree = if path == "." { "HEAD".to_owned() } else { format!("HEAD:{path}") };
         let is_complete = git(&["rev-parse", "--is-shallow-repository", &tree])?.starts_with("false");
 
@@ -150,13 +144,12 @@ impl Origin {
     /// Returns the commit that is checked out, if Git tracks the project.
     pub fn commit(&self) -> Option<Commit> {
         self.repository.as_ref()?;
-        let directory = Path::new(&self.directory);
-        let head = run_git(directory, &["log", "-1", "--no-show-signature", "--format=%H %s"])?;
+        let work_tree = WorkTree::around(Path::new(&self.directory))?;
+        let head = work_tree.git(&["log", "-1", "--format=%H %s"])?;
         let (id, subject) = head.split_once(' ').unwrap_or((head.as_str(), ""));
 
-        let changes = run_git(directory, &["--no-optional-locks", "status", "--porcelain", "--", "."])?;
         let subject = subject.chars().take(MAX_SUBJECT).collect();
-        Some(Commit { id: id.to_owned(), subject, is_dirty: !changes.is_empty() })
+        Some(Commit { id: id.to_owned(), subject, is_dirty: work_tree.has_changes()? })
     }
 
     /// Returns a warning if the App `name` was last deployed from what looks like another project.
