@@ -1,13 +1,30 @@
 //! File with the encryption key of backups.
 
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use hostfile::{Access, AtomicFile, Durability};
 
 /// Environment variable in which a server passes the text of a recovery file to the command that it runs.
 pub const TARGET_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_TARGET";
+
+/// Returns `~/.orlop`, the default place of keys and backups, and creates it for its owner alone. The error advises `flag`.
+///
+/// The current directory is often a project, from which a key would reach a commit or an image.
+pub(crate) fn default_directory(flag: &str) -> Result<PathBuf> {
+    let home = std::env::home_dir().filter(|home| home.is_absolute());
+    let home = home.with_context(|| format!("cannot find your home directory; give a path with {flag}"))?;
+    let directory = home.join(".orlop");
+
+    let mut builder = std::fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    let created = builder.recursive(true).create(&directory);
+    created
+        .with_context(|| format!("cannot create {}; give another path with {flag}", directory.display()))?;
+    Ok(directory)
+}
 
 /// Returns the text of a key file, which has 64 hexadecimal digits.
 ///

@@ -19,7 +19,7 @@ use upgrade_core::api::{
 use upgrade_core::gzip;
 use upgrade_core::rollout::STALL_TIME;
 
-use crate::{backup, local_error};
+use crate::{backup, backup_key, local_error};
 
 /// Interval at which the progress is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,12 +40,12 @@ pub struct UpgradeArgs {
     /// Node that keeps its binary, and is not checked. Can be repeated
     #[arg(long, value_name = "NAME")]
     skip_node: Vec<String>,
-    /// Directory for the backup that is created first
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    backup_dir: PathBuf,
-    /// Encryption key file of the backup, created if missing
-    #[arg(long, value_name = "FILE", default_value = "backup.key")]
-    key_file: PathBuf,
+    /// Directory for the backup that is created first. Default: ~/.orlop
+    #[arg(long, value_name = "DIR")]
+    backup_dir: Option<PathBuf>,
+    /// Encryption key file of the backup, created if missing. Default: ~/.orlop/backup.key
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
     /// Time without progress after which to stop waiting. The upgrade continues
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     timeout: Duration,
@@ -56,6 +56,21 @@ pub struct UpgradeArgs {
 /// Runs `orlop upgrade`.
 pub fn run(arguments: &UpgradeArgs) -> RunningCommand<'_> {
     Box::pin(upgrade(arguments))
+}
+
+/// Creates the backup that precedes an upgrade.
+async fn create_backup(arguments: &UpgradeArgs) -> Result<()> {
+    let directory = match &arguments.backup_dir {
+        Some(directory) => directory.clone(),
+        None => backup_key::default_directory("--backup-dir").map_err(local_error)?,
+    };
+    let key_file = match &arguments.key_file {
+        Some(file) => file.clone(),
+        None => backup_key::default_directory("--key-file").map_err(local_error)?.join("backup.key"),
+    };
+
+    let name = format!("before-upgrade-{}.backup", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
+    backup::create_file(directory.join(name), key_file, &arguments.connection).await
 }
 
 async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
@@ -75,9 +90,7 @@ async fn upgrade(arguments: &UpgradeArgs) -> Result<()> {
             "with fewer than three servers, the API is unavailable while one restarts; pods keep running"
         );
     }
-    let name = format!("before-upgrade-{}.backup", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
-    backup::create_file(arguments.backup_dir.join(name), arguments.key_file.clone(), &arguments.connection)
-        .await?;
+    create_backup(arguments).await?;
 
     // A server has room for one unfinished upload. The start of the rollout ends the last one.
     for (binary, content) in others {

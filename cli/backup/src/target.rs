@@ -3,13 +3,15 @@
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, ensure};
+use images::RECOVERY_FILE_TITLE;
 
 use crate::storage::{Credentials, Location};
 
 const REPOSITORY: &str = "repository";
 const KEY: &str = "key";
-const HEADER: &str = "\
-# Recovery file of an Orlop cluster. Keep it outside the cluster, for example in a password manager.
+/// Comment that follows the title of a recovery file.
+const INSTRUCTIONS: &str = "\
+Keep it outside the cluster, for example in a password manager.
 # The backups cannot be read without it. Whoever has it can read and delete them, and take over the cluster.
 #
 # Restore the cluster on new hosts:
@@ -52,7 +54,7 @@ impl Target {
         let location = self.location.to_string();
         let credentials = self.credentials.iter().map(|(name, value)| (name.as_str(), value));
 
-        let mut text = HEADER.to_owned();
+        let mut text = format!("{RECOVERY_FILE_TITLE} {INSTRUCTIONS}");
         for (name, value) in [(REPOSITORY, &location), (KEY, &self.key)].into_iter().chain(credentials) {
             text.extend(value.lines().map(|line| format!("{name}: {line}\n")));
         }

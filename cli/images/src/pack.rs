@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
-use std::io::{self, BufWriter, Read as _, Write};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -19,6 +19,7 @@ use crate::archive::spool::{LocalBlobs, Slice};
 use crate::copy::copy;
 use crate::file_mode::mode_and_inode;
 use crate::progress::Progress;
+use crate::recovery_file;
 use crate::registry::{Document, Repository};
 
 /// Maximum size of the files of an image.
@@ -55,7 +56,7 @@ impl PackedImage {
     /// files. Blocks.
     ///
     /// # Errors
-    /// If a file cannot be read, or there are too many.
+    /// If a file cannot be read or is a recovery file, or there are too many files.
     pub fn new(source: &Path, name: &str) -> Result<Self> {
         let metadata = fs::metadata(source).with_context(|| format!("cannot read {}", source.display()))?;
         let owner = if metadata.is_dir() { DIRECTORY_OWNER } else { 0 };
@@ -150,7 +151,8 @@ impl<W: Write> Packer<W> {
             ensure!(self.bytes <= MAX_BYTES, "it has more than {} GiB; use a volume", MAX_BYTES >> 30);
             header.set_entry_type(EntryType::Regular);
             header.set_size(metadata.len());
-            let mut content = File::open(path).with_context(failed)?.take(metadata.len());
+            let mut content = BufReader::new(File::open(path).with_context(failed)?).take(metadata.len());
+            recovery_file::refuse(path, content.fill_buf().with_context(failed)?)?;
             self.tar.append_data(&mut header, name, &mut content).with_context(failed)?;
             ensure!(content.limit() == 0, "{} has changed while it was read; try again", path.display());
         }
@@ -188,6 +190,16 @@ mod tests {
             fs::write(&path, "x").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             assert_eq!(PackedImage::new(&path, "file").unwrap().private_file, is_reported.then_some(path));
+        }
+    }
+
+    #[test]
+    fn recovery_file_is_refused_under_any_name() {
+        let dir = tempfile::tempdir().unwrap();
+        for (prefix, is_refused) in [("", true), ("\u{feff}\r\n  ", true), ("The file begins with ", false)] {
+            let text = format!("{prefix}{}\nkey: ab\n", recovery_file::RECOVERY_FILE_TITLE);
+            fs::write(dir.path().join("notes"), text).unwrap();
+            assert_eq!(PackedImage::new(dir.path(), "").is_err(), is_refused, "{prefix:?}");
         }
     }
 

@@ -195,7 +195,10 @@ fn check_restic_after_enable(dir: &ClusterDir) -> Result<()> {
     let target = Target(dir, &location);
     target.run(
         e2e::binary::path()?,
-        &format!("backup enable --repository {location} --schedule @yearly --verify-interval 0"),
+        &format!(
+            "backup enable --repository {location} --schedule @yearly --verify-interval 0 \
+             --recovery-file orlop-recovery.txt"
+        ),
     )?;
 
     let recovery_file = fs::read_to_string(dir.folder().join("orlop-recovery.txt"))?;

@@ -17,10 +17,11 @@ use futures::future::BoxFuture;
 use hostfile::{Access, AtomicFile, Durability};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result, message};
 use kubectl::report;
+use sha2::{Digest as _, Sha256};
 
 use super::on_server;
 use super::retention::RetentionArgs;
@@ -56,9 +57,10 @@ pub struct EnableArgs {
     /// Time between two checks that the newest backup can be restored; 0 for none. Default: the present one, or 168h
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     verify_interval: Option<Duration>,
-    /// File to write, with all that a restore needs. If it exists, it must be that of the repository
-    #[arg(long, value_name = "FILE", default_value = "orlop-recovery.txt")]
-    recovery_file: PathBuf,
+    /// File to write, with all that a restore needs. If it exists, it must be that of the repository. Default: a file in
+    /// ~/.orlop
+    #[arg(long, value_name = "FILE")]
+    recovery_file: Option<PathBuf>,
     /// Key of a repository that exists. Default: the present one, that of the recovery file, or a new one
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
@@ -85,6 +87,13 @@ fn parse_schedule(text: &str) -> anyhow::Result<String> {
     Ok(text.to_owned())
 }
 
+/// Returns the default name of a recovery file. A repeated command finds its key again, while another cluster or
+/// repository gets another file.
+fn recovery_file_name(cluster_id: &str, location: &Location) -> String {
+    let hash = Sha256::digest(format!("{cluster_id}\n{location}"));
+    format!("orlop-recovery-{}.txt", hex::encode(&hash[..6]))
+}
+
 /// Returns whether a cluster has scheduled backups.
 pub fn is_enabled(client: &Client) -> BoxFuture<'_, Result<bool, ClientError>> {
     Box::pin(async move { Ok(client.get_opt::<ConfigMap>(Some(NAMESPACE), BACKUPS).await?.is_some()) })
@@ -95,13 +104,14 @@ pub(super) async fn enable(arguments: &EnableArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let (mut stored, previous) = StoredSettings::read(&session.client).await.map_err(local_error)?;
     let present = previous.as_ref().map(Settings::target).transpose().map_err(local_error)?;
-    let mut file = RecoveryFile::read(&arguments.recovery_file).map_err(local_error)?;
+    let path = arguments.recovery_path(&session.client, present.as_ref()).await.map_err(local_error)?;
+    let mut file = RecoveryFile::read(&path).map_err(local_error)?;
 
     let choose = {
         let arguments = arguments.clone();
         let present = present.clone();
         let saved = file.content.clone();
-        move || arguments.target(present.as_ref(), saved.as_ref())
+        move || arguments.target(present.as_ref(), saved.as_ref(), &path)
     };
     let target = tokio::task::spawn_blocking(choose).await.map_err(local_error)?.map_err(local_error)?;
     let settings = arguments.settings(&target, previous.as_ref());
@@ -234,13 +244,38 @@ pub(super) async fn disable(connection: &GlobalArgs) -> Result<()> {
 // === impl EnableArgs ===
 
 impl EnableArgs {
-    /// Returns the repository, given the one in the cluster's settings and the one in the recovery file.
-    fn target(&self, present: Option<&Target>, saved: Option<&Target>) -> anyhow::Result<Target> {
-        let location = match (&self.repository, present.or(saved)) {
-            (Some(given), _) => given.for_servers()?,
-            (None, Some(known)) => known.location.clone(),
+    /// Returns the path of the recovery file, given the repository in the cluster's settings.
+    async fn recovery_path(&self, client: &Client, present: Option<&Target>) -> anyhow::Result<PathBuf> {
+        if let Some(path) = &self.recovery_file {
+            return Ok(path.clone());
+        }
+
+        // The UID of kube-system is the usual identity of a Kubernetes cluster.
+        let namespace = client.get_opt::<Namespace>(None, NAMESPACE).await?;
+        let cluster_id = namespace.and_then(|namespace| namespace.metadata.uid);
+        let cluster_id = cluster_id.with_context(|| format!("the namespace {NAMESPACE} does not exist"))?;
+
+        let name = recovery_file_name(&cluster_id, &self.location(present)?);
+        Ok(backup_key::default_directory("--recovery-file")?.join(name))
+    }
+
+    /// Returns the location in `--repository`, or else the location of a known repository.
+    fn location(&self, known: Option<&Target>) -> anyhow::Result<Location> {
+        match (&self.repository, known) {
+            (Some(given), _) => given.for_servers(),
+            (None, Some(known)) => Ok(known.location.clone()),
             (None, None) => bail!("name the repository with --repository"),
-        };
+        }
+    }
+
+    /// Returns the repository, given the one in the cluster's settings and the one in the recovery file at `path`.
+    fn target(
+        &self,
+        present: Option<&Target>,
+        saved: Option<&Target>,
+        path: &Path,
+    ) -> anyhow::Result<Target> {
+        let location = self.location(present.or(saved))?;
         let known = present.into_iter().chain(saved).find(|it| it.location == location);
         let key = match (&self.key_file, known.or(present)) {
             (Some(file), _) => backup_key::read(file)?,
@@ -251,7 +286,7 @@ impl EnableArgs {
             ensure!(
                 saved.location == location && saved.key == key,
                 "{} is the recovery file of another repository or key, at {}; choose another name with --recovery-file",
-                self.recovery_file.display(),
+                path.display(),
                 saved.location
             );
         }
@@ -342,6 +377,15 @@ mod tests {
     }
 
     #[test]
+    fn each_cluster_and_repository_has_its_own_default_file() {
+        let name =
+            |cluster_id: &str, location: &str| recovery_file_name(cluster_id, &location.parse().unwrap());
+        assert_eq!(parse("").unwrap().recovery_file, None);
+        assert_ne!(name("staging", "/a"), name("production", "/a"));
+        assert_ne!(name("staging", "/a"), name("staging", "/b"));
+    }
+
+    #[test]
     fn verify_interval_stays_until_it_is_changed() {
         let target = target("/a", "key");
         let settings =
@@ -354,7 +398,11 @@ mod tests {
     #[test]
     fn key_stays_and_another_recovery_file_is_refused() {
         let key = |flags: &str, present: Option<&Target>, saved: Option<&Target>| {
-            parse(flags).unwrap().target(present, saved).map(|it| it.key).map_err(|it| it.to_string())
+            parse(flags)
+                .unwrap()
+                .target(present, saved, Path::new("file"))
+                .map(|it| it.key)
+                .map_err(|it| it.to_string())
         };
         let present = target("/a", "present");
         assert_eq!(key("--repository /a", None, None).unwrap().len(), 64);
@@ -375,8 +423,15 @@ mod tests {
         let mut present = target("/a", "present");
         present.credentials.insert("ssh-key".to_owned(), "secret".to_owned());
 
-        assert!(parse("").unwrap().target(Some(&present), None).unwrap() == present);
-        assert!(parse("--new-ssh-key").unwrap().target(Some(&present), None).unwrap().credentials.is_empty());
+        assert!(parse("").unwrap().target(Some(&present), None, Path::new("file")).unwrap() == present);
+        assert!(
+            parse("--new-ssh-key")
+                .unwrap()
+                .target(Some(&present), None, Path::new("file"))
+                .unwrap()
+                .credentials
+                .is_empty()
+        );
     }
 
     #[test]

@@ -18,6 +18,7 @@ use oci::Digest;
 use sha2::{Digest as _, Sha256};
 
 use crate::file_mode::mode_and_inode;
+use crate::recovery_file;
 
 /// What to do about a file that cannot be sent.
 const ADVICE: &str = "add it to .dockerignore";
@@ -282,6 +283,7 @@ impl Context {
             "{shown} was replaced while it was read; build again, or {ADVICE}"
         );
         let mut reader = BufReader::with_capacity(1 << 16, file.take(MAX_CONTEXT_BYTES));
+        recovery_file::refuse(path, reader.fill_buf().with_context(|| format!("cannot read {shown}"))?)?;
         let (digest, size) = self.add_content(&mut reader).with_context(|| format!("cannot read {shown}"))?;
 
         // Unlike an inode, a hash of the first name is the same in each checkout.
