@@ -173,6 +173,9 @@ pub struct AppStatus {
     /// Objects that were pruned. One returns to `objects` if it appears again, by a write whose response was lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pruned: Vec<ObjectId>,
+    /// Objects that existed before a revision listed them, until a revision with them succeeds. They are not pruned.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub adopted: Vec<ObjectId>,
     /// Roles and RoleBindings that have existed. Only a new revision that lists a deleted one creates it again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<ObjectId>,

@@ -26,7 +26,13 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
     let is_scale = admission.attributes.subresource == "scale";
     let scaled = if is_scale { Some(call.stored()?.1) } else { None };
     let old = scaled.as_ref().unwrap_or(admission.attributes.old);
-    let Some(app) = owning_app(old).filter(|_| call.field_manager() != CONTROLLER) else { return Ok(()) };
+    let Some(app) = owning_app(old) else { return Ok(()) };
+
+    // Only the server-side applies of the App controller have its name as their field manager.
+    let account = call.user.name.strip_prefix("system:serviceaccount:kube-system:");
+    if call.field_manager() == CONTROLLER || account == Some(CONTROLLER) {
+        return Ok(());
+    }
 
     let namespace = call.namespace();
     let is_deletion = admission.attributes.operation == AdmissionOperation::Delete;

@@ -10,6 +10,7 @@ mod jobs;
 mod kept;
 mod live;
 mod objects;
+mod orphans;
 mod phases;
 mod readiness;
 mod rollout;
@@ -30,7 +31,7 @@ use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use self::history::{APPLY_FAILED, Failure};
 use self::live::LiveObjects;
@@ -81,6 +82,7 @@ impl Controller for AppController {
             .owns::<DaemonSet>()
             .owns::<Job>()
             .maps::<Pod>(|_, change| observing_app(&change.cache, change.object).into_iter().collect())
+            .reads::<PersistentVolumeClaim>()
             .reads::<ReplicaSet>();
         w.all_metadata(|this, change| this.live.changed(change));
         w.api_resources(|_, cache, _| cache.all::<App>().map(|app| app.key()).collect());
@@ -192,12 +194,14 @@ impl AppController {
         };
 
         // Bring the status up to date, and advance the rollout.
+        orphans::record_adoptions(&view, status);
         objects::update_inventory(&view, status);
         jobs::record(&view, status);
 
         let mut rollout = Rollout::plan(&view, &workloads, status, plan);
         kept::record(&view, &rollout.workloads, status, plan);
-        let removed = objects::removed(&view, status, &rollout.replaced, plan);
+        let mut removed = objects::removed(&view, status, &rollout.replaced, plan);
+        orphans::replace_deletions(&view, &workloads, &mut removed, status, plan);
         let phases = Phases { controller: self, view: &view, rollout: &rollout, removed: &removed };
         let kept = status.kept.clone();
         let failure = phases.advance(status, plan);

@@ -146,7 +146,8 @@ fn is_applied(view: &View, id: &ObjectId, live: &ObjectMeta) -> Result<bool, Str
     }
 }
 
-fn is_app(owner: &OwnerReference) -> bool {
+/// Returns whether an owner is an App.
+pub(super) fn is_app(owner: &OwnerReference) -> bool {
     owner.kind == "App" && owner.api_version.starts_with("orlop.dev/")
 }
 

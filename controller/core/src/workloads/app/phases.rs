@@ -230,6 +230,7 @@ impl Phases<'_> {
                     let last = set_phase(status, Phase::Succeeded)?;
                     last.message = self.warnings(warning);
                     status.revisions.iter_mut().for_each(|revision| revision.started_with_data.clear());
+                    status.adopted.retain(|id| self.removed.iter().any(|(removed, _)| removed == id));
                 }
             }
         }

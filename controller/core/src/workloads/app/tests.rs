@@ -3,6 +3,7 @@
 mod data;
 mod jobs;
 mod objects;
+mod orphans;
 mod stops;
 
 use api_typed::app::{DEPENDS_ON, MAX_REVISIONS};
