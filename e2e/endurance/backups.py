@@ -62,7 +62,7 @@ def schedule_flag(has_schedule):
 
 def enable(team, flags):
     """Runs `orlop backup enable`, and keeps a copy of the recovery file. Returns the result."""
-    result = team.run(f'orlop backup enable {flags}')
+    result = team.run(f'orlop backup enable --recovery-file {RECOVERY_FILE} {flags}')
     team.recovery_file = team.network.must(team.laptop, f'cat {RECOVERY_FILE}')
     return result
 

@@ -20,7 +20,7 @@ def run(team):
     binary.write_bytes(content)
     os.chmod(binary, 0o755)
 
-    result = team.run(f'orlop upgrade --binary {binary} --timeout 60s')
+    result = team.run(f'orlop upgrade --binary {binary} --backup-dir . --key-file backup.key --timeout 60s')
     team.install_client(binary)
 
     for host in team.cluster.running():
