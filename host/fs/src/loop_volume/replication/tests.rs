@@ -177,7 +177,7 @@ impl Drop for Node {
 }
 
 #[test]
-#[ignore = "needs root, loop devices, tracefs"]
+#[ignore = "needs root, loop devices, e2fsck, tracefs"]
 fn ordered_writer_has_no_gap_in_any_cut() {
     const SLOTS: u64 = 4;
     let place = |number: u64| ((number % 2) as usize, number / 2 % SLOTS * BLOCK);
