@@ -20,12 +20,16 @@ fn sweep(level: Level, seeds: std::ops::Range<u64>, duration: u64) -> u64 {
 
 #[test]
 fn store_has_no_violations() {
-    sweep(Level::Store, 100..105, 40);
+    sweep(Level::Store, 100..120, 40);
 }
 
 #[test]
 fn cluster_has_no_violations() {
-    let preemptions = sweep(Level::Cluster, 100..102, 40);
+    // These runs take longest, so they use two cores.
+    let preemptions = std::thread::scope(|scope| {
+        let first_half = scope.spawn(|| sweep(Level::Cluster, 100..104, 40));
+        sweep(Level::Cluster, 104..108, 40) + first_half.join().expect("no violation")
+    });
     assert!(preemptions > 0, "no pod was preempted, so the checker of preemptions had nothing to check");
 }
 
@@ -61,7 +65,7 @@ fn plans_predict_the_simulated_cluster() {
     let number =
         |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first = number("ORLOP_PLAN_FIRST_SEED", 0);
-    let seeds = number("ORLOP_PLAN_SEEDS", 1);
+    let seeds = number("ORLOP_PLAN_SEEDS", 4);
     let mut differences = 0;
     for seed in first..first + seeds {
         if let Some(text) = sim::run::plans::compare(seed) {
