@@ -28,6 +28,7 @@ fn demo() -> Result<()> {
     let output_text =
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "{}:\n{output_text}", output.status);
+    ensure!(output_text.contains("✓ kill a container"), "the demo ran no containers:\n{output_text}");
     HostResources::take(&[&mark])?.since(&before).assert_no_leaks()?;
     ensure!(std::fs::read_dir(folder.path())?.next().is_none(), "files remain in {mark}");
     Ok(())

@@ -123,8 +123,10 @@ pub fn command_line(name: &str) -> Option<Command> {
 impl ClusterCommand {
     /// Runs the command, and returns its exit status.
     pub fn run(self) -> anyhow::Result<ExitCode> {
-        if matches!(&self, Self::Demo) || matches!(&self, Self::Up(daemon) if daemon.arguments.needs_root()) {
-            sudo::continue_as_root()?;
+        match &self {
+            Self::Demo => sudo::continue_as_root(sudo::IfRefused::Continue)?,
+            Self::Up(up) if up.arguments.needs_root() => sudo::continue_as_root(sudo::IfRefused::Fail)?,
+            _ => {}
         }
         let starts_containers = matches!(self, Self::Up(_) | Self::Demo | Self::Server(_) | Self::Agent(_));
         if starts_containers && container_init::is_needed() {

@@ -15,7 +15,8 @@ use clap::{Args as _, Command, FromArgMatches as _};
 use futures::future::LocalBoxFuture;
 
 use crate::stop_signals::StopSignals;
-use crate::up::{LocalCluster, UpArgs};
+use crate::up::{LocalCluster, RuntimeKind, UpArgs};
+use agent::doctor;
 use cluster::DemoCluster;
 use config::data_dir::DataDir;
 use report::DemoReport;
@@ -33,7 +34,12 @@ async fn run_demo() -> Result<bool> {
         .prefix("orlop-demo-")
         .tempdir()
         .context("creating a temporary data directory")?;
-    let arguments = up_arguments(folder.path())?;
+    let mut arguments = up_arguments(folder.path())?;
+    if let Err(problem) = doctor::first_problem(folder.path()) {
+        eprintln!("Containers cannot run here: {problem}\nThe demo continues with simulated nodes.");
+        arguments.runtime = RuntimeKind::Hollow;
+    }
+
     let before = HostSnapshot::now()?;
     let mut report = DemoReport::new();
     let mut signals = StopSignals::new()?;
@@ -43,10 +49,10 @@ async fn run_demo() -> Result<bool> {
         report.finish();
         return Ok(false);
     };
-    let bridge = cluster.local_network.as_ref().map(|network| network.bridge.clone()).unwrap_or_default();
+    let bridge = cluster.local_network.as_ref().map(|network| network.bridge.clone());
     let demo = DemoCluster::new(cluster)?;
     let interrupted = tokio::select! {
-        () = steps::run_all(&demo, &mut report) => false,
+        () = steps::run_all(&demo, arguments.runtime, &mut report) => false,
         () = signals.recv() => true,
     };
     let data_dir = folder.path().to_owned();
@@ -54,6 +60,7 @@ async fn run_demo() -> Result<bool> {
         .step("stop the cluster and clean up", async move {
             stop_at_once(demo.into_cluster()).await?;
             folder.close().context("deleting the temporary data directory")?;
+            let Some(bridge) = bridge else { return Ok("deleted the data directory".to_owned()) };
             before.check_clean(&data_dir, &bridge)?;
             Ok("no leftover process, mount, network namespace, link, route, nftables table or cgroup"
                 .to_owned())
@@ -61,7 +68,15 @@ async fn run_demo() -> Result<bool> {
         .await;
     let succeeded = report.finish();
     ensure!(!interrupted, "interrupted");
-    println!("next: `orlop up` starts a cluster that stays, and `orlop ui` opens its web page");
+    match arguments.runtime {
+        RuntimeKind::Embedded => {
+            println!("next: `orlop up` starts a cluster that stays, and `orlop ui` opens its web page");
+        }
+        RuntimeKind::Hollow => println!(
+            "Containers cannot run here, so the nodes were simulated. Left out: requests, rollouts under load, \
+             killed containers and network failures.\nnext: `orlop doctor` says what this host lacks"
+        ),
+    }
     Ok(succeeded)
 }
 

@@ -52,6 +52,16 @@ fn demo_and_up_say_why_they_need_root_and_continue_through_sudo() {
 }
 
 #[test]
+fn demo_simulates_its_nodes_if_sudo_refuses() {
+    let (home, mut command) = orlop(&["demo"]);
+    std::os::unix::fs::symlink("/bin/false", home.path().join("sudo")).unwrap();
+
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("Containers cannot run here"));
+}
+
+#[test]
 fn hint_for_hosts_without_sudo_works() {
     let (_home, mut command) = orlop(&["up"]);
     let error = String::from_utf8(command.output().unwrap().stderr).unwrap();

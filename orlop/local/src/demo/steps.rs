@@ -18,6 +18,7 @@ use serde_json::json;
 use super::cluster::{DemoCluster, NAMESPACE, node_of, restarts};
 use super::report::DemoReport;
 use crate::timeouts;
+use crate::up::RuntimeKind;
 
 const WEB: &str = include_str!("../../../../deploy/examples/web.yaml");
 const NODE_WATCH: &str = include_str!("../../../../deploy/examples/node-watch.yaml");
@@ -30,20 +31,28 @@ const PARTITION_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time within which `orlop why` notices a change of a Service.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs all steps. If one fails, the next ones still run, except after the first.
-pub async fn run_all(demo: &DemoCluster, report: &mut DemoReport) {
+/// Runs all steps that the runtime supports. If one fails, the next ones still run, except after the first.
+pub async fn run_all(demo: &DemoCluster, runtime: RuntimeKind, report: &mut DemoReport) {
     if !report.step("run a pod on each node", spread_over_nodes(demo)).await {
         return;
     }
-    report.step("send requests to a service", service(demo)).await;
+
+    let has_containers = runtime == RuntimeKind::Embedded;
+    if has_containers {
+        report.step("send requests to a service", service(demo)).await;
+    }
     report.step("scale from 3 to 10 pods and back", scale(demo)).await;
-    report.step("rolling update under load", rolling_update(demo)).await;
-    report.step("roll back a broken release", broken_release(demo)).await;
-    report.step("break a service and ask why", broken_service(demo)).await;
-    report.step("kill a container", killed_container(demo)).await;
+    if has_containers {
+        report.step("rolling update under load", rolling_update(demo)).await;
+        report.step("roll back a broken release", broken_release(demo)).await;
+        report.step("break a service and ask why", broken_service(demo)).await;
+        report.step("kill a container", killed_container(demo)).await;
+    }
     report.step("delete a pod", deleted_pod(demo)).await;
     report.step("run a DaemonSet", daemon_set(demo)).await;
-    report.step("disconnect a node", disconnected_node(demo)).await;
+    if has_containers {
+        report.step("disconnect a node", disconnected_node(demo)).await;
+    }
 }
 
 async fn spread_over_nodes(demo: &DemoCluster) -> Result<String> {
