@@ -23,11 +23,6 @@ from lab.waiting import wait_until
 # Home directory of root on a host.
 HOME = "/var/lib/root"
 DAEMON = ("sh", PROGRAMS / "daemon.sh")
-# Runs a command on the machine with the folder $0. It stays valid when the machine reboots.
-ENTER = (
-    'read -r pid _ <"$0/init" && exec nsenter -t "$pid" -n -u -i -m -p --wdns="$PWD" "$@"; '
-    'echo "${0##*/} is off" >&2; exit 255'
-)
 
 
 class Machine:
@@ -41,7 +36,7 @@ class Machine:
         path = f"/usr/local/bin:{needs.search_path()}"
         variables = {"HOME": HOME, "PATH": path, "LAB_DIR": str(folder.parent)}
         # Signals to a process of `run.start` do not reach the command: use `spawn` and `stop`.
-        self.run = Program(("sh", "-c", ENTER, folder), variables)
+        self.run = Program(("sh", PROGRAMS / "enter.sh", folder), variables)
         self.shell = self.run.bind("sh", "-ec")
 
     def __repr__(self) -> str:

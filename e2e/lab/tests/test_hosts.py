@@ -130,8 +130,9 @@ def test_installed_cluster_runs_pods_and_outlasts_faults(labs: Labs) -> None:
     cluster = install([server], [agent], ["--enable-agent"], faults.sync_wrapper)
 
     address = start_demo_pod(cluster.orlop, "first", server.name)
-    for role in ("server", "agent", "wireguard"):
-        assert len(faults.pids(server, role)) == 1, role
+    # The WireGuard process forks a helper.
+    expected = {"server": 1, "agent": 1, "wireguard": 2}
+    assert {role: len(faults.pids(server, role)) for role in expected} == expected
 
     with faults.killed(server):
         agent.reboot()
