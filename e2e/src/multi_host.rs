@@ -1,23 +1,22 @@
-//! Test hosts: network namespaces on one bridge, for clusters of separate `orlop server` and `orlop agent` processes.
+//! Hosts of the [lab](crate::lab) whose `orlop` processes are children of the test, which sees each exit status.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitCode, ExitStatus};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use preconditions::timeouts::scaled;
-use tempfile::TempDir;
 
+use crate::cluster;
+use crate::harness::{self, Case, Threads};
 use crate::kubectl::Kubectl;
-use crate::slow_disk::SlowDisk;
+use crate::lab::{self, Lab, lan_host};
 use crate::wait::{eventually, scale_timeouts};
-use crate::{binary, cluster, netns};
 
 /// API port of the servers.
 pub const PORT: u16 = 6443;
@@ -26,44 +25,41 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Test hosts, and a folder for the data of all processes.
 pub struct TestHosts {
-    network: LocalNetwork,
-    folder: TempDir,
-    /// Whether processes start with a [`SlowDisk`].
+    lab: Arc<Lab>,
+    /// Network namespace of each host.
+    namespaces: Vec<PathBuf>,
+    /// Whether processes are subject to [`TestHosts::set_sync_delay`].
     slow_disks: bool,
-    runtime: tokio::runtime::Runtime,
 }
 
 /// `orlop` process on a test host. Dropping it kills the process.
 pub struct Process {
     child: Option<Child>,
     output: PathBuf,
-    disk: Option<SlowDisk>,
+    /// Keeps the lab until the child is reaped. The removal of its host would wait for that.
+    _lab: Arc<Lab>,
+}
+
+/// Like [`harness::run_sequentially`], and each test also needs the lab.
+pub fn run_tests(cases: &[Case]) -> ExitCode {
+    let test = |(name, needs, run): &Case| harness::test(name, &[lab::NEEDS, needs].concat(), *run);
+    harness::run(Threads::One, cases.iter().map(test))
 }
 
 // === impl TestHosts ===
 
 impl TestHosts {
-    /// Creates `count` connected hosts. The first has number 1.
+    /// Creates `count` hosts with [`Lab::lan`]. The first has number 1.
     ///
     /// # Errors
     /// If the network cannot be set up.
     pub fn connect(count: usize) -> Result<TestHosts> {
-        let folder = tempfile::Builder::new()
-            .prefix("orlop-hosts-")
-            .tempdir()
-            .context("creating a temporary folder")?;
-        let config = LocalNetworkConfig {
-            cluster: format!("hosts-{}", std::process::id()),
-            nodes: (1..=count).map(|number| format!("host-{number}")).collect(),
-            service_cidr: "10.96.0.0/16".parse()?,
-            state_dir: folder.path().to_owned(),
-        };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let network = runtime.block_on(local_network::up(&config))?;
-        Ok(TestHosts { network, folder, slow_disks: false, runtime })
+        let lab = Arc::new(Lab::lan(count, "")?);
+        let namespaces = (1..=count).map(|host| lab.netns(&lan_host(host))).collect::<Result<_>>()?;
+        Ok(TestHosts { lab, namespaces, slow_disks: false })
     }
 
-    /// Gives each process that is started later a disk that can be slowed down.
+    /// Gives each process that is started later a disk that can be slowed down. Needs a C compiler.
     pub fn with_slow_disks(mut self) -> TestHosts {
         self.slow_disks = true;
         self
@@ -71,22 +67,41 @@ impl TestHosts {
 
     /// Data directory of the server or agent `name`.
     pub fn data_dir(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.lab.shared().join(name)
     }
 
-    /// Folder for programs that replace those of the host, for processes that are started with [`TestHosts::start`].
-    pub fn programs(&self) -> PathBuf {
-        self.folder.path().join("bin")
+    /// Sets the time by which each sync on a host is delayed.
+    ///
+    /// # Errors
+    /// Without [`TestHosts::with_slow_disks`].
+    pub fn set_sync_delay(&self, host: usize, delay: Duration) -> Result<()> {
+        self.lab.command(&["sync-delay", &lan_host(host), &delay.as_millis().to_string()]).map(drop)
+    }
+
+    /// Returns the number of syncs on a host that were delayed so far.
+    ///
+    /// # Errors
+    /// Without [`TestHosts::with_slow_disks`].
+    pub fn delayed_syncs(&self, host: usize) -> Result<u64> {
+        Ok(self.lab.command(&["delayed-syncs", &lan_host(host)])?.trim().parse()?)
+    }
+
+    /// Runs a shell script on a host.
+    ///
+    /// # Errors
+    /// If one of its commands fails.
+    pub fn shell(&self, host: usize, script: &str) -> Result<()> {
+        self.lab.run(&lan_host(host), script).map(drop)
     }
 
     /// IP address of a host.
     pub fn address(&self, host: usize) -> Ipv4Addr {
-        self.network.nodes[host - 1].ip
+        lab::lan_address(host as u8)
     }
 
     /// Path of a host's network namespace.
     pub fn netns(&self, host: usize) -> &Path {
-        &self.network.nodes[host - 1].netns
+        &self.namespaces[host - 1]
     }
 
     /// Connects a host to the bridge (`up`) or disconnects it.
@@ -94,7 +109,7 @@ impl TestHosts {
     /// # Errors
     /// If the kernel rejects the change.
     pub fn set_link(&self, host: usize, up: bool) -> Result<()> {
-        Ok(self.runtime.block_on(local_network::set_link(&self.network.nodes[host - 1], up))?)
+        self.lab.command(&["link", &lan_host(host), if up { "up" } else { "down" }]).map(drop)
     }
 
     /// Runs `orlop` on a host and waits until it exits. See [`scale_timeouts`] for `--timeout=`.
@@ -102,11 +117,10 @@ impl TestHosts {
     /// # Errors
     /// If it cannot be started.
     pub fn orlop(&self, host: usize, arguments: &[&str]) -> Result<std::process::Output> {
-        let mut command = Command::new(binary::path()?);
-        command.args(arguments.iter().map(|argument| scale_timeouts(argument)));
-        command.env_remove("ORLOP_LOG").env_remove("ORLOP_LOG_FORMAT").stdin(Stdio::null());
-        let netns = self.netns(host).to_owned();
-        netns::within(&netns, move || command.output().context("running orlop"))
+        let arguments: Vec<_> = arguments.iter().map(|argument| scale_timeouts(argument)).collect();
+        let mut words = vec!["orlop"];
+        words.extend(arguments.iter().map(String::as_str));
+        self.lab.output(&lan_host(host), &words)
     }
 
     /// Like [`TestHosts::orlop`], but must succeed. Returns its standard output.
@@ -115,14 +129,7 @@ impl TestHosts {
     /// If it fails; contains its standard error.
     pub fn orlop_ok(&self, host: usize, arguments: &[&str]) -> Result<String> {
         let output = self.orlop(host, arguments)?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(
-            output.status.success(),
-            "orlop {} exited with {}: {stderr}",
-            arguments.join(" "),
-            output.status
-        );
-        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        Ok(lab::stdout_of(&format!("orlop {}", arguments.join(" ")), output)?.trim().to_owned())
     }
 
     /// Starts `orlop` on a host. Its output goes to a file beside the data directory of `name`.
@@ -130,29 +137,16 @@ impl TestHosts {
     /// # Errors
     /// If it cannot be started.
     pub fn start(&self, host: usize, name: &str, arguments: &[&str]) -> Result<Process> {
-        let output = self.folder.path().join(format!("{name}.out"));
+        let output = self.lab.shared().join(format!("{name}.out"));
         let file = File::options().create(true).append(true).open(&output)?;
-        let mut command = Command::new(binary::path()?);
-        let inherited = std::env::var("PATH").unwrap_or_default();
-        command
-            .args(arguments)
-            .env("PATH", format!("{}:{inherited}", self.programs().display()))
-            .env_remove("ORLOP_LOG")
-            .env_remove("ORLOP_LOG_FORMAT")
-            .process_group(0)
-            .stdin(Stdio::null())
-            .stdout(file.try_clone()?)
-            .stderr(file);
-        let netns = self.netns(host).to_owned();
-        if self.slow_disks {
-            SlowDisk::prepare(&mut command);
-        }
-        // The child inherits the network namespace of the thread that starts it.
-        let child = netns::within(&netns, move || command.spawn().context("starting orlop"))?;
-        let pid = child.id();
-        let mut process = Process { child: Some(child), output, disk: None };
-        process.disk = self.slow_disks.then(|| SlowDisk::attach(pid)).transpose()?;
-        Ok(process)
+
+        let host = lan_host(host);
+        let wrapper =
+            if self.slow_disks { self.lab.command(&["sync-wrapper", &host])? } else { String::new() };
+        let words: Vec<&str> = wrapper.lines().chain(["orlop"]).chain(arguments.iter().copied()).collect();
+
+        let child = self.lab.spawn(&host, &words, file.try_clone()?.into(), file.into())?;
+        Ok(Process { child: Some(child), output, _lab: self.lab.clone() })
     }
 
     /// Starts a server: the first one of a cluster, or with `join` (`HOST:PORT` and a token) another one.
@@ -213,7 +207,7 @@ impl TestHosts {
         let server = format!("https://{}:{PORT}", self.address(host));
         let arguments = ["kubeconfig", "--client-name", user, "--data-dir", &dir, "--server", &server];
         let text = self.orlop_ok(host, &arguments)?;
-        let path = self.folder.path().join(format!("{}.kubeconfig", user.replace(':', "-")));
+        let path = self.lab.shared().join(format!("{}.kubeconfig", user.replace(':', "-")));
         std::fs::write(&path, text)?;
         Ok(path)
     }
@@ -224,7 +218,7 @@ impl TestHosts {
     /// If it cannot be read or written.
     pub fn kubeconfig(&self, host: usize, name: &str) -> Result<PathBuf> {
         let text = std::fs::read_to_string(self.data_dir(name).join("kubeconfig"))?;
-        let path = self.folder.path().join(format!("{name}.kubeconfig"));
+        let path = self.lab.shared().join(format!("{name}.kubeconfig"));
         std::fs::write(&path, text.replace("127.0.0.1", &self.address(host).to_string()))?;
         Ok(path)
     }
@@ -234,7 +228,7 @@ impl TestHosts {
     /// # Errors
     /// If kubectl is not installed.
     pub fn kubectl(&self, host: usize, name: &str) -> Result<Kubectl> {
-        Kubectl::new(&self.kubeconfig(host, name)?, self.folder.path())
+        Kubectl::new(&self.kubeconfig(host, name)?, &self.lab.shared())
     }
 
     /// Creates a join token for a server or for a node.
@@ -248,20 +242,6 @@ impl TestHosts {
             arguments.push("--for-server");
         }
         self.orlop_ok(host, &arguments)
-    }
-}
-
-impl Drop for TestHosts {
-    fn drop(&mut self) {
-        // Clean up what a failed test left behind, as far as possible.
-        for dir in std::fs::read_dir(self.folder.path()).into_iter().flatten().flatten() {
-            for node in std::fs::read_dir(dir.path().join("nodes")).into_iter().flatten().flatten() {
-                let _ = nodeagent::remove_pod_logs(&node.path());
-                let _ = runtime::purge(&node.path());
-                let _ = nodeagent::unmount_volumes(&node.path());
-            }
-        }
-        let _ = self.runtime.block_on(local_network::down(&self.network));
     }
 }
 
@@ -280,14 +260,6 @@ impl Process {
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let child = self.child.as_ref().context("the process was already stopped")?;
         kill(Pid::from_raw(i32::try_from(child.id())?), signal).with_context(|| format!("sending {signal}"))
-    }
-
-    /// The process's disk.
-    ///
-    /// # Errors
-    /// If the process was not started with a [`SlowDisk`].
-    pub fn disk(&self) -> Result<&SlowDisk> {
-        self.disk.as_ref().context("the process was started without a slow disk")
     }
 
     /// Checks that the process is running.

@@ -8,10 +8,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::harness;
+use e2e::multi_host;
 use e2e::raw_client::RawClient;
 use e2e::wait::{eventually, eventually_within};
 use nix::sys::signal::Signal;
+use preconditions::CC;
 
 use load::Load;
 use three_servers::ThreeServers;
@@ -29,7 +30,7 @@ const VERY_SLOW_SYNC: Duration = Duration::from_millis(500);
 const MAX_ATTEMPTS: usize = 5;
 
 pub fn main() -> ExitCode {
-    harness::run_sequentially(&[
+    multi_host::run_tests(&[
         ("no_write_is_lost_if_servers_are_killed", &[], killed),
         ("paused_servers_cause_no_stale_reads", &[], paused),
         ("network_partitions_cause_no_stale_reads", &[], partitioned),
@@ -37,7 +38,7 @@ pub fn main() -> ExitCode {
         ("server_is_replaced", &[], replaced),
         ("last_server_forces_new_cluster", &[], force_new_cluster),
         ("cluster_works_while_one_disk_is_full", &[], full_disk),
-        ("leader_with_slow_disk_transfers_leadership", &[], slow_disk),
+        ("leader_with_slow_disk_transfers_leadership", &[CC], slow_disk),
     ])
 }
 
@@ -107,9 +108,8 @@ fn partitioned() -> Result<()> {
     with_load(|cluster, load| {
         for leading in [true, false] {
             let server = cluster.leader_or_follower(leading)?;
-            let moment = Instant::now();
             cluster.hosts().set_link(server, false)?;
-            outage(load, moment)?;
+            outage(load, Instant::now())?;
             std::thread::sleep(FAULT_DURATION);
             cluster.hosts().set_link(server, true)?;
             cluster.wait_until_healthy()?;
@@ -196,19 +196,19 @@ fn full_disk() -> Result<()> {
     with_load(|cluster, load| {
         let server = cluster.leader_or_follower(false)?;
         cluster.stop(server)?;
-        let disk = cluster.move_to_small_disk(server)?;
+        cluster.move_to_small_disk(server)?;
         cluster.restart(server)?;
         cluster.wait_until_healthy()?;
-        disk.fill()?;
+        cluster.fill_small_disk(server)?;
         load.exceed_small_disk(cluster)?;
         let moment = Instant::now();
         outage(load, moment)?;
-        disk.free()?;
+        cluster.free_small_disk(server)?;
         cluster.restart_if_stopped(server)?;
         cluster.wait_until_healthy()?;
         // Stop the server before its data moves back to the normal disk.
         cluster.stop(server)?;
-        disk.move_back()?;
+        cluster.move_from_small_disk(server)?;
         cluster.restart(server)
     })
 }
@@ -223,14 +223,14 @@ fn slow_disk() -> Result<()> {
         std::thread::sleep(FAULT_DURATION);
         wait_for_other_leader(cluster, slow)?;
         writes_are_quick(cluster, slow, before)?;
-        ensure!(cluster.disk(slow)?.delayed() > 2, "the disk was not slow");
-        cluster.disk(slow)?.set_delay(Duration::ZERO);
+        ensure!(cluster.hosts().delayed_syncs(slow)? > 2, "the disk was not slow");
+        cluster.hosts().set_sync_delay(slow, Duration::ZERO)?;
         // If a single sync takes longer than the election timeout, the followers elect another leader.
         let slow = cluster.leader_or_follower(true)?;
-        cluster.disk(slow)?.set_delay(VERY_SLOW_SYNC);
+        cluster.hosts().set_sync_delay(slow, VERY_SLOW_SYNC)?;
         wait_for_other_leader(cluster, slow)?;
         writes_are_quick(cluster, slow, before)?;
-        cluster.disk(slow)?.set_delay(Duration::ZERO);
+        cluster.hosts().set_sync_delay(slow, Duration::ZERO)?;
         Ok(())
     })
 }
@@ -241,7 +241,7 @@ fn wait_for_transfer(cluster: &ThreeServers) -> Result<usize> {
         let leader = cluster.leader_or_follower(true)?;
         let before = cluster.leader_transfers(leader)?;
         let began = Instant::now();
-        cluster.disk(leader)?.set_delay(SLOW_SYNC);
+        cluster.hosts().set_sync_delay(leader, SLOW_SYNC)?;
         let next = wait_for_other_leader(cluster, leader)?;
         // The metric of the former leader changes a little later.
         let transferred = eventually_within(FAULT_DURATION, "leadership is transferred", || {
@@ -256,7 +256,7 @@ fn wait_for_transfer(cluster: &ThreeServers) -> Result<usize> {
         if transferred {
             return Ok(leader);
         }
-        cluster.disk(leader)?.set_delay(Duration::ZERO);
+        cluster.hosts().set_sync_delay(leader, Duration::ZERO)?;
     }
     bail!("no leader transferred its leadership: each time, another server was elected")
 }

@@ -1,23 +1,21 @@
 //! Clusters with servers and nodes on separate hosts: join, restart, reset, key rotation, backup and restore.
 
-use std::os::unix::fs::PermissionsExt;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use e2e::harness;
 use e2e::kubectl::Kubectl;
 use e2e::manifests;
-use e2e::multi_host::{PORT, TestHosts};
+use e2e::multi_host::{self, PORT, TestHosts};
 use e2e::wait::eventually;
 use nix::sys::signal::Signal;
 use preconditions::KUBECTL;
 use preconditions::timeouts::scaled;
 
 pub fn main() -> ExitCode {
-    harness::run_sequentially(&[
+    multi_host::run_tests(&[
         ("hosts_become_nodes", &[KUBECTL], join_nodes),
         ("addresses_are_in_the_given_cidrs", &[KUBECTL], cidrs),
         ("drain_without_eviction_ignores_the_budget", &[KUBECTL], drain_without_eviction),
@@ -219,10 +217,7 @@ spec: {terminationGracePeriodSeconds: 1, containers: [{name: main, image: "orlop
     )?;
     kubectl.until("pod/plain", "{.status.phase}", "Running")?;
     // The agent asks systemd whether the host shuts down.
-    std::fs::create_dir(hosts.programs())?;
-    let systemctl = hosts.programs().join("systemctl");
-    std::fs::write(&systemctl, "#!/bin/sh\necho stopping\n")?;
-    std::fs::set_permissions(&systemctl, std::fs::Permissions::from_mode(0o755))?;
+    hosts.shell(2, r"printf '#!/bin/sh\necho stopping\n' > /usr/local/bin/systemctl")?;
     agent.stop(Signal::SIGTERM)?;
     let status = kubectl.path("pod/plain", "{.status.phase} {.status.reason}")?;
     ensure!(status == "Failed Terminated", "{status}");

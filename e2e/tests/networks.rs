@@ -1,4 +1,4 @@
-//! Clusters on hosts in different networks, which `e2e/networks/lab` simulates.
+//! Clusters on hosts in different networks, which `e2e/hosts` simulates.
 //!
 //! Only the long tests check durations. They print their figures, and need an idle host.
 
@@ -7,7 +7,6 @@ mod cluster;
 mod cost;
 mod encryption;
 mod families;
-mod lab;
 mod topologies;
 mod traffic;
 
@@ -15,6 +14,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use e2e::harness::{self, Case, Threads};
+use e2e::lab;
 
 const TESTS: &[Case] = &[
     ("hosts_anywhere_form_an_encrypted_cluster", &[], anywhere),

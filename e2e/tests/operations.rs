@@ -17,16 +17,16 @@ mod upgrades;
 use std::process::ExitCode;
 
 use e2e::harness::{self, Case, Threads};
-use e2e::machine;
-use preconditions::{E2FSCK, LIBFAKETIME, MARIADB, NFT, PGBENCH, REDIS};
+use e2e::{lab, machine};
+use preconditions::{CC, E2FSCK, MARIADB, PGBENCH, REDIS};
 
 const TESTS: &[Case] = &[
     ("node_outlasts_its_server", &[], restarts::without_server),
-    ("host_outlasts_clock_steps", &[LIBFAKETIME], clocks::steps),
+    ("host_outlasts_clock_steps", &[CC], clocks::steps),
     ("lost_node_is_replaced", &[], lost_node::one_power_cut),
     ("hosts_get_other_addresses", &[], addresses::changed),
     ("status_shows_what_is_wrong", &[], status::failures),
-    ("one_host_outlasts_a_stalled_disk", &[NFT], restarts::stalled_disk),
+    ("one_host_outlasts_a_stalled_disk", &[], restarts::stalled_disk),
 ];
 
 const LONG_TESTS: &[Case] = &[
@@ -42,7 +42,8 @@ const LONG_TESTS: &[Case] = &[
 ];
 
 pub fn main() -> ExitCode {
-    let test = |(name, needs, run): &Case| harness::test(name, &[machine::NEEDS, needs].concat(), *run);
+    let test =
+        |(name, needs, run): &Case| harness::test(name, &[lab::NEEDS, machine::NEEDS, needs].concat(), *run);
     let long =
         LONG_TESTS.iter().map(|case| test(case).ignored("long tier: cargo xtask nightly --only operations"));
     harness::run(Threads::Default(3), TESTS.iter().map(test).chain(long))

@@ -3,17 +3,16 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness;
 use e2e::kubectl::Kubectl;
 use e2e::manifests;
-use e2e::multi_host::{PORT, Process, TestHosts};
+use e2e::multi_host::{self, PORT, Process, TestHosts};
 use e2e::wait::eventually;
 use nix::sys::signal::Signal;
 use preconditions::KUBECTL;
 use serde_json::{Value, json};
 
 pub fn main() -> ExitCode {
-    harness::run_sequentially(&[
+    multi_host::run_tests(&[
         ("components_run_as_separate_processes", &[KUBECTL], separate_processes),
         ("default_log_has_start_leadership_and_membership_as_json", &[KUBECTL], json_log),
     ])

@@ -1,20 +1,19 @@
 //! Cluster with three servers, each on its own test host.
 
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use e2e::multi_host::{PORT, Process, TestHosts};
 use e2e::netns;
 use e2e::raw_client::RawClient;
-use e2e::slow_disk::SlowDisk;
 use e2e::wait::eventually;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 /// Size of a small disk: a few WAL segments.
 const SMALL_DISK_SIZE: &str = "size=96m";
+/// Script that copies a store to the directory `aside`. The store creates its spare space again, in proportion to the disk.
+const COPY_ASIDE: &str = "rm -f store/spare; cp -a store aside";
 
 /// Three servers. Server 1 runs on host 1, and so on.
 pub struct ThreeServers {
@@ -23,11 +22,6 @@ pub struct ThreeServers {
     /// Names of the servers. A server that joins again gets a new name.
     names: [String; 3],
     api: RawClient,
-}
-
-/// Small tmpfs that contains the store of a server.
-pub struct SmallDisk {
-    dir: PathBuf,
 }
 
 impl ThreeServers {
@@ -179,14 +173,6 @@ impl ThreeServers {
         self.running[server - 1].as_ref().context("the server is not running")?.signal(signal)
     }
 
-    /// Disk of a running server.
-    ///
-    /// # Errors
-    /// If the server is not running, or was started without slow disks.
-    pub fn disk(&self, server: usize) -> Result<&SlowDisk> {
-        self.running[server - 1].as_ref().context("the server is not running")?.disk()
-    }
-
     /// Number of leadership transfers because of a slow or full disk, from the server's metrics.
     ///
     /// # Errors
@@ -304,76 +290,41 @@ impl ThreeServers {
     ///
     /// # Errors
     /// If the files cannot be moved or the disk cannot be mounted.
-    pub fn move_to_small_disk(&self, server: usize) -> Result<SmallDisk> {
-        let dir = self.hosts.data_dir(&self.names[server - 1]).join("store");
-        let temporary = dir.with_extension("aside");
-        std::fs::rename(&dir, &temporary)?;
-        std::fs::create_dir(&dir)?;
-        mount(Some("orlop-test"), &dir, Some("tmpfs"), MsFlags::empty(), Some(SMALL_DISK_SIZE))
-            .context("mounting a tmpfs")?;
-        copy(&temporary, &dir)?;
-        std::fs::remove_dir_all(&temporary)?;
-        Ok(SmallDisk { dir })
+    pub fn move_to_small_disk(&self, server: usize) -> Result<()> {
+        let mount = format!("mount -t tmpfs -o {SMALL_DISK_SIZE} small store");
+        self.in_data_dir(server, &format!("{COPY_ASIDE}; {mount}; cp -a aside/. store; rm -r aside"))
     }
-}
 
-impl SmallDisk {
-    /// Fills the disk completely.
+    /// Fills the small disk of a server completely.
     ///
     /// # Errors
-    /// If the file cannot be created.
-    pub fn fill(&self) -> Result<()> {
-        use std::io::Write;
-        let mut file = std::fs::File::create(self.ballast())?;
-        let block = vec![1; 1 << 16];
-        // The first error means that the disk is full.
-        while file.write_all(&block).is_ok() {}
-        Ok(())
-    }
-
-    fn ballast(&self) -> PathBuf {
-        self.dir.join("ballast.partial")
+    /// If writing ends for another reason.
+    pub fn fill_small_disk(&self, server: usize) -> Result<()> {
+        self.in_data_dir(
+            server,
+            "mountpoint store; LC_ALL=C cat /dev/zero 2>&1 > store/ballast.partial | grep 'No space'",
+        )
     }
 
     /// Frees the space again.
     ///
     /// # Errors
     /// If the file cannot be deleted.
-    pub fn free(&self) -> Result<()> {
-        match std::fs::remove_file(self.ballast()) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(()),
-        }
+    pub fn free_small_disk(&self, server: usize) -> Result<()> {
+        self.in_data_dir(server, "rm -f store/ballast.partial")
     }
 
     /// Moves the store of a stopped server back to the normal disk.
     ///
     /// # Errors
     /// If the files cannot be moved.
-    pub fn move_back(self) -> Result<()> {
-        let temporary = self.dir.with_extension("aside");
-        std::fs::create_dir(&temporary)?;
-        copy(&self.dir, &temporary)?;
-        umount2(&self.dir, MntFlags::empty()).context("unmounting")?;
-        std::fs::remove_dir(&self.dir)?;
-        Ok(std::fs::rename(&temporary, &self.dir)?)
+    pub fn move_from_small_disk(&self, server: usize) -> Result<()> {
+        self.in_data_dir(server, &format!("{COPY_ASIDE}; umount store; rm -r store; mv aside store"))
     }
-}
 
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // Unmounts the disk if the test failed. Otherwise this fails, because it is already unmounted.
-        let _ = umount2(&self.dir, MntFlags::MNT_DETACH);
+    /// Runs a shell script on the host of a server, in its data directory.
+    fn in_data_dir(&self, server: usize, script: &str) -> Result<()> {
+        let dir = self.hosts.data_dir(&self.names[server - 1]);
+        self.hosts.shell(server, &format!("cd {}; {script}", dir.display()))
     }
-}
-
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    for file in std::fs::read_dir(from)? {
-        let file = file?;
-        // The store creates its spare space again, in proportion to the disk.
-        if file.file_name() != "spare" {
-            std::fs::copy(file.path(), to.join(file.file_name()))?;
-        }
-    }
-    Ok(())
 }

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use e2e::lab::Lab;
 use e2e::wait::{eventually, eventually_within};
 use overlay::status::{NetworkStatus, PathKind};
 use serde_json::{Value, json};
 
-use super::lab::Lab;
 use super::traffic::{PORT, Pod, Pods};
 
 const UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/systemd");

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use e2e::lab::Lab;
 use e2e::netns;
 use e2e::wait::eventually;
 use preconditions::timeouts::default_timeout;
 
 use super::cluster::Plan;
-use super::lab::Lab;
 use super::traffic::{self, PORT};
 
 /// Environment variable with the path of wireguard-go.

@@ -3,7 +3,8 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
-use e2e::machine::{self, Machine};
+use e2e::lab;
+use e2e::machine::Machine;
 use e2e::wait::eventually;
 
 use super::installation::{self, on_machines, wait_until_served};
@@ -15,14 +16,14 @@ pub fn changed() -> Result<()> {
         installation::install_agent(server, node, image)?;
         installation::deploy_web(server, 2, server)?;
 
-        reboot_with_address(node, 102)?;
+        reboot_with_other_address(node)?;
         node.start("agent", "")?;
         wait_for_node_address(server, node)?;
         wait_until_served(server, 2).context("after the node has got another address")?;
 
         // The address of a load balancer in front of the server.
-        let balancer = machine::address(200);
-        reboot_with_address(server, 101)?;
+        let balancer = lab::lan_address(200);
+        reboot_with_other_address(server)?;
         installation::start_server(server, &format!("--tls-san {balancer}"))?;
         wait_for_node_address(server, server)?;
         // The overlay address stays the same.
@@ -37,9 +38,9 @@ pub fn changed() -> Result<()> {
     })
 }
 
-fn reboot_with_address(machine: &mut Machine, last: u8) -> Result<()> {
+fn reboot_with_other_address(machine: &mut Machine) -> Result<()> {
     machine.cut_power()?;
-    machine.address = machine::address(last);
+    machine.renumber()?;
     machine.boot()
 }
 

@@ -7,7 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::machine::{self, Machine};
+use e2e::lab;
+use e2e::machine::Machine;
 use preconditions::timeouts::scaled;
 use serde_json::Value;
 
@@ -69,7 +70,7 @@ fn expect(messages: &Receiver<Value>, status: &str, name: &str) -> Result<()> {
 
 /// Returns the URL of a new receiver on the machines' network, and its messages.
 fn start_receiver() -> Result<(String, Receiver<Value>)> {
-    let listener = TcpListener::bind((machine::address(254), 0))?;
+    let listener = TcpListener::bind((lab::lan_address(254), 0))?;
     let url = format!("http://{}/", listener.local_addr()?);
     let (sender, messages) = mpsc::channel();
 

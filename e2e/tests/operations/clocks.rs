@@ -5,19 +5,17 @@ use e2e::image::TOOL;
 use e2e::machine::Machine;
 use e2e::wait::eventually;
 
-use super::installation::{self, on_machines};
+use super::installation::{self, on_machines_with};
 
 const DAY: i64 = 86_400;
 
 pub fn steps() -> Result<()> {
-    on_machines(|[host], image| {
+    on_machines_with("--clocks", |[host], image| {
         // A host without a battery-backed clock starts before NTP has set the time.
         host.set_clock(-2 * DAY)?;
         installation::start_server(host, "")?;
         installation::prepare_node(host, host, "server", image)?;
         host.set_clock(0)?;
-        // Running processes read the offset of the clock once a second.
-        std::thread::sleep(std::time::Duration::from_secs(2));
         runs_a_new_pod(host, "set").context("after the clock was set")?;
 
         backoff_ends_after_a_step_back(host)?;

@@ -18,10 +18,18 @@ const LOG_LINES: usize = 25;
 
 /// Runs a test on `N` machines. Its error gets the ends of their logs, and the state of the cluster.
 pub fn on_machines<const N: usize>(test: impl FnOnce(&mut [Machine; N], &Path) -> Result<()>) -> Result<()> {
+    on_machines_with("", test)
+}
+
+/// Like [`on_machines`], with further flags of `e2e/hosts up`.
+pub fn on_machines_with<const N: usize>(
+    flags: &str,
+    test: impl FnOnce(&mut [Machine; N], &Path) -> Result<()>,
+) -> Result<()> {
     let folder = tempfile::Builder::new().prefix("orlop-machines-").tempdir()?;
     let archive = folder.path().join("image.tar");
     image::pack(Path::new(env!("CARGO_BIN_EXE_e2e-tool")), &archive)?;
-    let mut machines = machine::boot_machines(folder.path())?;
+    let mut machines = machine::boot_machines(flags)?;
     test(&mut machines, &archive).map_err(|error| {
         let logs: String =
             machines.iter().flat_map(|it| ["server", "agent"].map(|unit| log_end(it, unit))).collect();

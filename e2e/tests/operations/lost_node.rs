@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use e2e::machine::Machine;
+use e2e::machine::{Machine, Stall};
 use e2e::wait::{eventually, eventually_before};
 use preconditions::timeouts::scaled;
 use serde_json::Value;
@@ -92,7 +92,7 @@ pub fn hour_of_overload() -> Result<()> {
             let stalls = stalls.collect::<Result<Vec<_>>>()?;
             // A server notices a stall only when it writes.
             machines[0].orlop(&format!("annotate --overwrite service/web minute={minute}"))?;
-            drop(stalls);
+            stalls.into_iter().try_for_each(Stall::wait)?;
             std::thread::sleep(Duration::from_secs(50));
             let now = identities(eventually("a list of the pods", || web_pods(&machines[0]))?);
             ensure!(now == before, "minute {minute}: {before:?} became {now:?}");

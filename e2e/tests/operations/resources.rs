@@ -46,6 +46,6 @@ fn counters(machine: &Machine) -> Result<(f64, f64)> {
     let disk =
         machine.shell(&format!("sync -f {0}; cat /sys/dev/block/$(mountpoint -d {0})/stat", machine.disk))?;
     // proc_pid_stat(5): utime and stime, in hundredths of a second.
-    let process = machine.shell("cat /proc/$(cat /run/server.pid)/stat")?;
+    let process = machine.shell(&format!("cat /proc/{}/stat", machine.pid("server")?))?;
     Ok((field(&disk, 6)? * 512.0, (field(&process, 13)? + field(&process, 14)?) / 100.0))
 }

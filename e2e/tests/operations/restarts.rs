@@ -59,12 +59,13 @@ pub fn stalled_disk() -> Result<()> {
 
         // The agent is busy with new pods when the disk stalls.
         host.orlop_ok("scale deployment/web --replicas 4")?;
-        let mut stall = host.stall_disk(Duration::from_secs(15))?;
+        let stall = host.stall_disk(Duration::from_secs(15))?;
         while stall.lasts() {
             // Not scaled: with a timeout that outlasts the stall, a query that waits for the disk would pass.
             resolve_web(host, Duration::from_secs(8))?;
             std::thread::sleep(Duration::from_millis(250));
         }
+        stall.wait()?;
         wait_until_served(host, 4)?;
         ensure!(!host.log("server").contains("lost leadership"), "the only server has lost its leadership");
         let events = host.orlop_ok("get events")?;

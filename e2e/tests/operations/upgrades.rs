@@ -73,7 +73,7 @@ fn containers(server: &Machine) -> Result<String> {
 }
 
 fn has_binary(machine: &Machine, binary: &Path) -> bool {
-    machine.shell(&format!("cmp {}/orlop {}", machine.disk, binary.display())).is_ok()
+    machine.shell(&format!("cmp {}/bin/orlop {}", machine.disk, binary.display())).is_ok()
 }
 
 /// Waits until the gateway, the WireGuard process and the holder of the DNS sockets run only the installed binary.
@@ -82,7 +82,7 @@ fn wait_for_helpers(machine: &Machine) -> Result<()> {
         let script = format!(
             r#"for process in /proc/[0-9]*; do
                    case "$(tr '\0' ' ' < $process/cmdline)" in "orlop internal {helper} "*)
-                       if [ $process/exe -ef {}/orlop ]; then echo new; else echo previous; fi
+                       if [ $process/exe -ef {}/bin/orlop ]; then echo new; else echo previous; fi
                    esac
                done"#,
             machine.disk
@@ -161,8 +161,7 @@ pub fn server_and_node() -> Result<()> {
             String::from_utf8(server.orlop("create --raw /orlop/v1/join/node -f /run/request")?.stderr)?;
         ensure!(refused.contains("only neighbouring versions"), "{refused}");
 
-        server.shell("rm /run/server.enabled")?;
-        server.signal("server", "TERM")?;
+        server.stop("server")?;
         eventually("the previous binary refuses the data", || {
             let output = server.orlop(&format!("server --data-dir {}/server", server.disk))?;
             let error = String::from_utf8(output.stderr)?;
@@ -228,9 +227,10 @@ pub fn three_servers_and_failures() -> Result<()> {
         node.boot()?;
         node.start("agent", "")?;
         break_trial(first, node, &next, "the new agent was not healthy", |node| {
-            node.shell(
-                "kill -STOP $(grep -l \"^PPid:.$(cat /run/agent.pid)$\" /proc/[0-9]*/status | cut -d/ -f3)",
-            )
+            node.shell(&format!(
+                "kill -STOP $(grep -l '^PPid:.{}$' /proc/[0-9]*/status | cut -d/ -f3)",
+                node.pid("agent")?
+            ))
             .map(drop)
         })?;
         break_trial(first, node, &next, "stopped during the trial", |node| {
