@@ -125,7 +125,7 @@ class Process:
 
         result = self._result()
         command = self.command[-LOGGED_CHARACTERS:]
-        log.info("%s -> %d %s", command, result.status, result.output[-LOGGED_CHARACTERS:])
+        log.info("%s -> %d %r", command, result.status, result.output[-LOGGED_CHARACTERS:])
         if check and not result.ok:
             raise CommandError(result)
         return result

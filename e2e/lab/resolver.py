@@ -1,4 +1,4 @@
-"""A DNS server that is set up like systemd-resolved, and gives every name the address `ANSWER`."""
+"""A DNS server that is set up like systemd-resolved, and answers that no name exists."""
 
 import socket
 import struct
@@ -7,16 +7,12 @@ from pathlib import Path
 
 from lab.commands import run
 
-ANSWER = "192.0.2.7"
 STUB = "127.0.0.53"
 UPSTREAM = "192.0.2.53"
 
 # RFC 1035, section 4.1.
 HEADER_SIZE = 12
-TYPE_A = 1
-CLASS_IN = 1
-RECURSIVE_RESPONSE = 0x8180
-POINTER_TO_QUESTION = 0xC000 | HEADER_SIZE
+NAME_ERROR_FLAGS = 0x8183
 
 
 def start() -> None:
@@ -44,12 +40,6 @@ def _serve(server: socket.socket) -> None:
 def _response(query: bytes) -> bytes:
     name_end = query.index(0, HEADER_SIZE) + 1
     question = query[HEADER_SIZE : name_end + 4]
-    (record_type,) = struct.unpack_from("!H", query, name_end)
 
-    answers = []
-    if record_type == TYPE_A:
-        fields = struct.pack("!HHHIH", POINTER_TO_QUESTION, TYPE_A, CLASS_IN, 60, 4)
-        answers.append(fields + socket.inet_aton(ANSWER))
-
-    header = query[:2] + struct.pack("!5H", RECURSIVE_RESPONSE, 1, len(answers), 0, 0)
-    return header + question + b"".join(answers)
+    header = query[:2] + struct.pack("!5H", NAME_ERROR_FLAGS, 1, 0, 0, 0)
+    return header + question
