@@ -4,8 +4,6 @@ The reporter of docker/compose#5251 fears that `up --scale` replaces the contain
 its data.
 """
 
-import pytest
-
 from lab.app import App
 from lab.waiting import assert_becomes
 from trials.apps.load import page_views
@@ -22,7 +20,6 @@ services:
 """
 
 
-@pytest.mark.gate
 def test_scale_up_and_back(app: App) -> None:
     """The first replica keeps its files, they never have two writers, and no request fails."""
     app.load_image(server_image())
