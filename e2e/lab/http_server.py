@@ -4,9 +4,10 @@ import dataclasses
 import email.message
 import http.server
 import ssl
+import sys
 import threading
 from collections.abc import Callable, Mapping
-from typing import Self
+from typing import Any, Self
 
 
 @dataclasses.dataclass(frozen=True)
@@ -26,6 +27,11 @@ class Reply:
 
 class _Server(http.server.ThreadingHTTPServer):
     request_queue_size = 128
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        # In tests of timeouts and certificates, clients close their connections early.
+        if not isinstance(sys.exception(), ConnectionError | ssl.SSLError):
+            super().handle_error(request, client_address)
 
 
 class HttpServer:
