@@ -93,10 +93,14 @@ def test_full(namespace: Namespace, backups: Backups, mebibytes: int) -> None:
         for block in $(seq 0 1024 {mebibytes * 512}); do
             dd if=/dev/urandom of=sparse bs=4096 count=1 seek=$block conv=notrunc
         done
-        dd if=/dev/urandom of=large bs=65536 count={mebibytes * 16} || true
+        # The data repeats, because a debug build needs minutes to encrypt random data.
+        pattern=$(head -c 3000 /dev/urandom | base64)
+        yes "$pattern" | dd of=large bs=65536 count={mebibytes * 16} iflag=fullblock || true
         sync -f .
-        dd if=/dev/urandom of=rest bs=1024 count={mebibytes * 1024} || true
+        yes "$pattern" | dd of=rest bs=1024 count={mebibytes * 1024} iflag=fullblock || true
     """)
+    assert "100%" in database.shell("df -P .")
+
     assert_round_trip(database, backups, damage="rm large sparse")
 
 
