@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use nix::sched::{CloneFlags, setns, unshare};
+use nix::sched::{CloneFlags, setns};
 use preconditions::timeouts::scaled;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -17,14 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the process lacks the permission.
 pub fn isolate() -> Result<()> {
-    unshare(CloneFlags::CLONE_NEWNET).context("creating a network namespace")?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let (connection, handle, _) = rtnetlink::new_connection()?;
-        tokio::spawn(connection);
-        let up = rtnetlink::LinkUnspec::new_with_index(1).up().build();
-        handle.link().set(up).execute().await.context("starting the loopback device")
-    })
+    preconditions::kernel::unshare_network().context("creating a network namespace")
 }
 
 /// Calls `inside` on a thread in the network namespace at `path`.

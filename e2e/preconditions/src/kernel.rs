@@ -1,12 +1,13 @@
-//! Probes of privileges and kernel features, and private mount namespaces. A probe uses the feature, and leaves nothing
+//! Probes of privileges and kernel features, and private namespaces. A probe uses the feature, and leaves nothing
 //! behind.
 
 use std::ffi::{CStr, CString};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::fd::FromRawFd;
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,6 +25,24 @@ pub fn unshare_mounts() -> io::Result<()> {
     let flags = libc::MS_REC | libc::MS_PRIVATE;
     // SAFETY: the target is a C string, and a change of propagation ignores the other pointers.
     check(unsafe { libc::mount(ptr::null(), c"/".as_ptr(), ptr::null(), flags, ptr::null()) })
+}
+
+/// Moves the calling thread to a new network namespace that has only a loopback device.
+///
+/// # Errors
+/// If the thread lacks the permission.
+pub fn unshare_network() -> io::Result<()> {
+    unshare(libc::CLONE_NEWNET)?;
+
+    let mut ifr_name = [0; libc::IFNAMSIZ];
+    ifr_name[..2].copy_from_slice(&b"lo".map(|byte| byte as libc::c_char));
+    // SAFETY: zero is a valid value for all fields of the request.
+    let mut request = libc::ifreq { ifr_name, ..unsafe { std::mem::zeroed() } };
+    request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;
+
+    let socket = UnixDatagram::unbound()?;
+    // SAFETY: the socket is open, and the request has the type that this command expects.
+    check(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &request) })
 }
 
 /// Mounts a file system that has no device, such as tmpfs. Only makes a system call.

@@ -2,7 +2,7 @@
 //!
 //! A test declares what it needs, and never returns early because something is missing. With Rust's test harness, the
 //! declaration is the attribute `#[ignore = "needs root, loop devices"]`, with the names of the constants in this
-//! crate: `cargo xtask test` runs the test if the host has all of them. A program with `harness = false` passes the
+//! crate: `cargo xtask test --all` runs the test if the host has all of them. A program with `harness = false` passes the
 //! constants to `harness::Test::new`.
 //!
 //! [`timeouts`] adapts the timeouts of tests to the speed of the host.
@@ -75,6 +75,8 @@ needs! {
 
     /// The shell of the transcripts.
     BASH = "bash", programs::is_installed, "apt-get install bash";
+    /// C compiler.
+    CC = "cc", programs::is_installed, "apt-get install gcc libc6-dev";
     /// Web browser.
     CHROMIUM = "chromium", programs::is_installed, "apt-get install chromium";
     /// HTTP client.
@@ -87,8 +89,6 @@ needs! {
     IP = "ip", programs::is_installed, "apt-get install iproute2";
     /// iptables with both of its backends.
     IPTABLES = "iptables-nft", programs::is_installed, "apt-get install iptables";
-    /// Library that shifts the wall clock of a process.
-    LIBFAKETIME = "libfaketime", |_| programs::libfaketime().is_some(), "apt-get install libfaketime";
     /// Command for loop devices.
     LOSETUP = "losetup", programs::is_installed, "apt-get install mount";
     /// The MariaDB server, and its client.
@@ -135,9 +135,15 @@ needs! {
     /// Web server and proxy.
     NGINX = "nginx", programs::is_installed, "apt-get install nginx";
     /// Authentication server for reverse proxies.
-    OAUTH2_PROXY = "oauth2-proxy", programs::is_installed, "install it from conda-forge, or run .ci/install load";
+    OAUTH2_PROXY = "oauth2-proxy", programs::is_installed, "install it from conda-forge, or run .ci/install nginx";
     /// Python.
     PYTHON = "python3", programs::is_installed, "apt-get install python3";
+    /// Python 3.11 or later that can create the virtual environment of `e2e/python`.
+    PYTHON_VENV = "python3-venv", |_| programs::has_python_venv(), "apt-get install python3-venv (3.11 or later)";
+    /// Builder of Debian root file systems.
+    MMDEBSTRAP = "mmdebstrap", programs::is_installed, "apt-get install mmdebstrap";
+    /// Copier of directory trees.
+    RSYNC = "rsync", programs::is_installed, "apt-get install rsync";
     /// Emulator of the virtual machine.
     QEMU = "qemu-system-x86_64", programs::is_installed, "apt-get install qemu-system-x86";
     /// Reader of the repositories of backups.
@@ -177,6 +183,9 @@ needs! {
 
 /// What containers and their network need.
 pub const CONTAINERS: &[Need] = &[ROOT, CGROUPS, OVERLAYFS, NF_TABLES];
+
+/// What `e2e/pytest` needs to start. The Python tests check their other needs themselves.
+pub const PYTEST: &[Need] = &[ROOT, BASH, IP, PYTHON_VENV, UNSHARE];
 
 // === impl Need ===
 

@@ -2,6 +2,7 @@
 
 use std::env;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// Environment variable with the path of kubectl.
 pub const KUBECTL_VARIABLE: &str = "ORLOP_TEST_KUBECTL";
@@ -31,14 +32,13 @@ pub fn kubectl() -> Option<PathBuf> {
     env::var_os(KUBECTL_VARIABLE).map(PathBuf::from).or_else(|| find("kubectl")).or_else(downloaded)
 }
 
-/// Returns the path of libfaketime's library for programs with threads, as Debian or Fedora install it.
-pub fn libfaketime() -> Option<PathBuf> {
-    let directories = [format!("/usr/lib/{}-linux-gnu", env::consts::ARCH), "/usr/lib64".to_owned()];
-    directories.iter().map(|it| Path::new(it).join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file())
-}
-
 pub(crate) fn is_installed(name: &str) -> bool {
     find(name).is_some()
+}
+
+pub(crate) fn has_python_venv() -> bool {
+    let probe = "import ensurepip, sys; sys.exit(sys.version_info < (3, 11))";
+    Command::new("python3").args(["-c", probe]).output().is_ok_and(|output| output.status.success())
 }
 
 /// Whether all these paths exist in the directory of the clients.
