@@ -7,11 +7,22 @@ use e2e::harness::{self, Case, Threads};
 use preconditions::{
     DNSMASQ, ENDURANCE_IMAGES, IP, LOOP_DEVICES, MKFS_EXT4, NFT, OPENSSL, PEBBLE, PYTHON, SSHD,
 };
-use preconditions::{Need, UNSHARE, programs};
+use preconditions::{Need, PYTHON_VENV, UNSHARE, programs};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/endurance");
-const NEEDS: &[Need] =
-    &[DNSMASQ, ENDURANCE_IMAGES, IP, LOOP_DEVICES, MKFS_EXT4, NFT, OPENSSL, PEBBLE, PYTHON, SSHD, UNSHARE];
+const NEEDS: &[Need] = &[
+    DNSMASQ,
+    ENDURANCE_IMAGES,
+    IP,
+    LOOP_DEVICES,
+    MKFS_EXT4,
+    NFT,
+    OPENSSL,
+    PEBBLE,
+    PYTHON_VENV,
+    SSHD,
+    UNSHARE,
+];
 
 const TESTS: &[Case] = &[
     ("scripts_and_checkers_pass_their_unit_tests", &[PYTHON], unit_tests),

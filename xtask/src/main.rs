@@ -32,6 +32,7 @@ mod release_data;
 mod shared_features;
 mod sim;
 mod sources;
+mod state_file;
 mod string_errors;
 mod syntax;
 #[cfg(target_os = "linux")]
@@ -43,9 +44,9 @@ mod unused_dependencies;
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: cargo xtask test [--no-run] [--jobs N] [--changed[=REVISION]] [-p PACKAGE]... [--test NAME]... [--suite NAME]...
-                        [FILTER]
-       cargo xtask nightly [--only STAGE,STAGE]
+usage: cargo xtask test [--all] [--no-run] [--jobs N] [--changed[=REVISION]] [-p PACKAGE]... [--test NAME]...
+                        [--suite NAME]... [FILTER]
+       cargo xtask nightly [--only STAGE,STAGE] [--again] [--status]
        cargo xtask endurance [--seed N] [--minutes M] [--script FILE] [--shorten FILE] [--checked-in [NAME]] [--help]
        cargo xtask build-stats [--record]
        cargo xtask tidy | layers | shared-features | test-targets | licenses | unused-dependencies

@@ -10,26 +10,31 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use preconditions::{ROOT, kernel};
 
-use super::program::Program;
+use super::program::{Harness, Program};
 use super::results::ProgramResult;
 use super::schedule;
 
 /// Time after which a program counts as hanging. `ORLOP_TIMEOUT_FACTOR` multiplies it.
 const TIMEOUT: Duration = Duration::from_secs(20 * 60);
-/// The same for programs in the background, which get little processor time until the others have ended.
-const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(45 * 60);
+/// The same for pytest, and for programs in the background, which get little processor time until the others have ended.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Niceness of programs in the background.
 const NICENESS: i32 = 15;
 /// Directory in which all clusters of a host keep their namespaces.
 const RUN_DIR: &CStr = c"/run/orlop";
-/// Exit code with which the harnesses and cargo report failed tests. Any other is a failure of the program itself.
+/// Exit code with which Rust's harnesses and cargo report failed tests. Any other is a failure of the program itself.
 const TESTS_FAILED: i32 = 101;
+/// Exit code with which pytest reports failed tests.
+const PYTEST_FAILED: i32 = 1;
+/// Exit code of pytest if its filter matches no test.
+pub const PYTEST_NO_TESTS: i32 = 5;
 /// Number of lines of standard error to show for a program that failed.
 const STDERR_LINES: usize = 60;
 
 /// Runs a program with further arguments. `pass` is a part of the names of its log files.
 pub fn run(program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
-    let timeout = if schedule::is_background(&program.name) { BACKGROUND_TIMEOUT } else { TIMEOUT };
+    let is_long = schedule::is_background(&program.name) || program.harness == Harness::Pytest;
+    let timeout = if is_long { LONG_TIMEOUT } else { TIMEOUT };
     run_within(preconditions::timeouts::scaled(timeout), program, pass, arguments)
 }
 
@@ -40,14 +45,19 @@ fn run_within(timeout: Duration, program: &Program, pass: &str, arguments: &[&st
     let status = start(program, arguments, &stdout, &stderr).and_then(|child| wait(child, timeout));
     // A file is missing only if the start failed, which is reported.
     let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-    let parse =
-        if program.executable.is_some() { ProgramResult::from_json } else { ProgramResult::from_text };
-    let mut result = parse(&program.name, &read(&stdout));
+    let mut result = match program.harness {
+        Harness::Rust(_) | Harness::Pytest => ProgramResult::from_json(&program.name, &read(&stdout)),
+        Harness::Rustdoc => ProgramResult::from_text(&program.name, &read(&stdout)),
+    };
+
+    let is_pytest = program.harness == Harness::Pytest;
+    let tests_failed = if is_pytest { PYTEST_FAILED } else { TESTS_FAILED };
     match status {
         Err(error) => result.error = Some(format!("{error:#}")),
         Ok(status) if status.success() => {}
+        Ok(status) if is_pytest && status.code() == Some(PYTEST_NO_TESTS) => {}
         Ok(status)
-            if status.code() == Some(TESTS_FAILED) && result.error.is_none() && result.has_failed() => {}
+            if status.code() == Some(tests_failed) && result.error.is_none() && result.has_failed() => {}
         Ok(status) => result.error = Some(format!("the program failed with {status}")),
     }
     if result.has_failed() {
@@ -130,7 +140,8 @@ mod tests {
         let mut write = Command::new("sh");
         write.args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod +x "$0""#]).arg(&path).arg(script);
         assert!(write.status().unwrap().success());
-        run_within(timeout, &Program::new("test-core", Some(path), directory.path()), "all", &[]).error
+        run_within(timeout, &Program::new("test-core", Harness::Rust(path), directory.path()), "all", &[])
+            .error
     }
 
     #[test]

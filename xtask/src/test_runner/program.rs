@@ -5,21 +5,42 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use cargo_metadata::{Artifact, MetadataCommand};
+use preconditions::timeouts;
 
+use super::schedule;
 use crate::{cargo, dependency_rules, sources};
 
 /// Name of the documentation tests of all packages.
 pub const DOC_TESTS: &str = "doc";
+/// Name of the tests that pytest runs. They count as a suite of the end-to-end tests.
+pub const PYTHON_TESTS: &str = "e2e/python";
 /// Name of the executable with all suites of end-to-end tests. Each suite is run as a program of its own.
 const END_TO_END: &str = "e2e/main";
+/// Environment variable with the binary under test.
+const BINARY_VARIABLE: &str = "ORLOP_TEST_BINARY";
 
-/// Executable with tests.
+/// What runs the tests of a program.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Harness {
+    /// This executable, which has the command line of Rust's test harness.
+    Rust(PathBuf),
+    /// `cargo test --doc`.
+    Rustdoc,
+    /// `e2e/pytest`.
+    Pytest,
+}
+
+/// Tests that one command runs.
 #[derive(Clone, Debug)]
 pub struct Program {
     /// Name of the package without `orlop-`. Unless it has the tests of the library, `/` and the target or suite follow.
     pub name: String,
-    /// `None` for the documentation tests, which cargo runs.
-    pub executable: Option<PathBuf>,
+    /// What runs the tests.
+    pub harness: Harness,
+    /// The only test to run, if this is a part of a suite.
+    pub test: Option<String>,
+    /// Whether the program runs as root through `sudo`. Its log files still belong to the user.
+    pub through_sudo: bool,
     /// Directory for the output.
     pub log_dir: PathBuf,
     /// Arguments before those of the harness: the suite of end-to-end tests, or the packages with documentation tests.
@@ -48,23 +69,24 @@ pub fn build(selection: &[String]) -> Result<Vec<Program>> {
         None if tests.clone().any(|test| package(test) == "e2e") => Some(cargo::build_orlop("dev")?),
         None => None,
     };
-    let program = |artifact: &Artifact| Program {
-        name: if artifact.target.is_bin() || artifact.target.is_test() {
+
+    let mut programs = Vec::new();
+    for artifact in tests {
+        let name = if artifact.target.is_bin() || artifact.target.is_test() {
             format!("{}/{}", package(artifact), artifact.target.name)
         } else {
             package(artifact).to_owned()
-        },
-        executable: artifact.executable.clone().map(PathBuf::from),
-        log_dir: log_dir.clone(),
-        selection: Vec::new(),
-        package_dir: artifact.manifest_path.parent().map(PathBuf::from).unwrap_or_default(),
-        orlop: orlop.clone(),
-    };
+        };
+        let executable = artifact.executable.clone().with_context(|| format!("{name} has no executable"))?;
+        let program = Program {
+            package_dir: artifact.manifest_path.parent().context("a manifest has no folder")?.into(),
+            orlop: orlop.clone(),
+            ..Program::new(&name, Harness::Rust(executable.into()), &log_dir)
+        };
 
-    let mut programs = Vec::new();
-    for program in tests.map(program) {
         if program.name == END_TO_END {
             programs.extend(program.suites()?);
+            programs.push(Program { name: PYTHON_TESTS.to_owned(), harness: Harness::Pytest, ..program });
         } else {
             programs.push(program);
         }
@@ -84,34 +106,64 @@ impl Program {
         let packages = metadata.workspace_packages().into_iter();
         let with_examples = packages.filter(|package| package.targets.iter().any(|target| target.doctest));
         let selection = with_examples.map(|package| format!("--package={}", package.name)).collect();
-        Ok(Program { selection, ..Program::new(DOC_TESTS, None, log_dir) })
+        Ok(Program { selection, ..Program::new(DOC_TESTS, Harness::Rustdoc, log_dir) })
     }
 
     /// Returns a program for each suite of the end-to-end tests.
     fn suites(&self) -> Result<Vec<Program>> {
-        let executable = self.executable.as_ref().context("cargo built no end-to-end tests")?;
-        let output = Command::new(executable).arg("--list-suites").output();
-        let output = output.with_context(|| format!("cannot start {}", executable.display()))?;
-        ensure!(
-            output.status.success(),
-            "{} --list-suites failed with {}",
-            executable.display(),
-            output.status
-        );
-
         let suite = |name: &str| Program {
             name: format!("e2e/{name}"),
             selection: vec![name.to_owned()],
             ..self.clone()
         };
-        Ok(String::from_utf8_lossy(&output.stdout).lines().map(suite).collect())
+        Ok(self.output(&["--list-suites"])?.lines().map(suite).collect())
+    }
+
+    /// Returns the parts that can run side by side: each test that matches the filter if this is a suite whose tests
+    /// start their own clusters, and otherwise the whole program.
+    pub fn split(&self, filter: Option<&str>) -> Result<Vec<Program>> {
+        let is_suite = self.executable().is_some() && !self.selection.is_empty();
+        if !is_suite || schedule::SHARED_CLUSTER.contains(&self.name.as_str()) {
+            return Ok(vec![self.clone()]);
+        }
+
+        let list = self.output(&["--list"])?;
+        let mut tests: Vec<&str> = list.lines().filter_map(|line| line.strip_suffix(": test")).collect();
+        ensure!(!tests.is_empty(), "{} lists no tests", self.name);
+        tests.retain(|test| filter.is_none_or(|filter| test.contains(filter)));
+        Ok(tests.into_iter().map(|test| Program { test: Some(test.to_owned()), ..self.clone() }).collect())
+    }
+
+    /// Runs the executable with flags that list something, and returns its standard output.
+    fn output(&self, flags: &[&str]) -> Result<String> {
+        let executable = self.executable().with_context(|| format!("{} has no executable", self.name))?;
+        let output = Command::new(executable).args(&self.selection).args(flags).output();
+        let output = output.with_context(|| format!("cannot start {}", executable.display()))?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{} {flags:?} failed with {}: {errors}", self.name, output.status);
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// Returns the name, followed by the test if this is a part of a suite.
+    pub fn label(&self) -> String {
+        self.test.as_ref().map_or_else(|| self.name.clone(), |test| format!("{} {test}", self.name))
+    }
+
+    /// Returns the executable that cargo built for the tests.
+    pub fn executable(&self) -> Option<&Path> {
+        match &self.harness {
+            Harness::Rust(path) => Some(path),
+            Harness::Rustdoc | Harness::Pytest => None,
+        }
     }
 
     /// Creates a program that runs in the root of the workspace.
-    pub fn new(name: &str, executable: Option<PathBuf>, log_dir: &Path) -> Program {
+    pub fn new(name: &str, harness: Harness, log_dir: &Path) -> Program {
         Program {
             name: name.to_owned(),
-            executable,
+            harness,
+            test: None,
+            through_sudo: false,
             log_dir: log_dir.to_owned(),
             selection: Vec::new(),
             package_dir: sources::root(),
@@ -121,24 +173,44 @@ impl Program {
 
     /// Returns the command that runs the tests, in the directory in which cargo would run them.
     pub fn command(&self) -> Result<Command> {
-        let Some(executable) = &self.executable else {
-            let mut command = cargo::command(&["test", "--locked", "--doc", "--no-fail-fast"]);
-            command.args(&self.selection);
-            return Ok(command);
+        let mut command = match &self.harness {
+            Harness::Rustdoc => {
+                let mut cargo = cargo::command(&["test", "--locked", "--doc", "--no-fail-fast"]);
+                cargo.args(&self.selection);
+                return Ok(cargo);
+            }
+            Harness::Pytest => {
+                let mut pytest = Command::new(sources::root().join("e2e/pytest"));
+                pytest.args(["-p", "lab.json_report"]);
+                pytest
+            }
+            Harness::Rust(executable) => {
+                let mut tests = if self.through_sudo { sudo(executable) } else { Command::new(executable) };
+                tests.args(&self.selection).args(["-Zunstable-options", "--format=json", "--report-time"]);
+                // Rust's harness accepts these flags only with this variable. Nothing is compiled with it.
+                tests.env("RUSTC_BOOTSTRAP", "1");
+                tests
+            }
         };
 
-        let mut command = Command::new(executable);
         command
-            .args(&self.selection)
-            .args(["-Zunstable-options", "--format=json", "--report-time"])
-            // Rust's harness accepts these flags only with this variable. Nothing is compiled with it.
-            .env("RUSTC_BOOTSTRAP", "1")
             .env("PATH", std::env::join_paths(preconditions::programs::search_path())?)
             .env("CARGO_MANIFEST_DIR", &self.package_dir)
             .current_dir(&self.package_dir);
-        if let (Some(orlop), None) = (&self.orlop, std::env::var_os("ORLOP_TEST_BINARY")) {
-            command.env("ORLOP_TEST_BINARY", orlop);
+        if let (Some(orlop), None) = (&self.orlop, std::env::var_os(BINARY_VARIABLE)) {
+            command.env(BINARY_VARIABLE, orlop);
         }
         Ok(command)
     }
+}
+
+/// Returns the command that runs an executable as root, with the variables that configure tests.
+fn sudo(executable: &Path) -> Command {
+    let mut command = Command::new("sudo");
+    command.args(["--", "env"]);
+    for name in [BINARY_VARIABLE, timeouts::VARIABLE, "TMPDIR"] {
+        command.args(std::env::var_os(name).map(|value| format!("{name}={}", value.display())));
+    }
+    command.arg(executable);
+    command
 }

@@ -16,7 +16,7 @@ pub struct ProgramResult {
     pub error: Option<String>,
     /// End of the standard error, if something failed.
     pub log: String,
-    /// Time from start to exit.
+    /// Time from start to exit, added up over all processes of the program.
     pub time: Duration,
 }
 
@@ -104,6 +104,12 @@ impl ProgramResult {
         ProgramResult::new(name, output.lines().filter_map(test).collect(), expected)
     }
 
+    /// Returns the result of a program that cannot even list its tests on this host.
+    pub fn skipped(name: &str, reason: String) -> ProgramResult {
+        let test = TestResult { outcome: Outcome::Ignored(reason), time: Duration::ZERO };
+        ProgramResult::new(name, BTreeMap::from([("(all tests)".to_owned(), test)]), Some(1))
+    }
+
     /// `expected` is the number of tests that the program has announced.
     fn new(name: &str, tests: BTreeMap<String, TestResult>, expected: Option<usize>) -> ProgramResult {
         let error = match expected {
@@ -119,6 +125,12 @@ impl ProgramResult {
         self.tests.extend(later.tests);
         self.error = self.error.take().or(later.error);
         self.log.push_str(&later.log);
+        self.time += later.time;
+    }
+
+    /// Whether there is any result besides skipped tests.
+    pub fn has_run(&self) -> bool {
+        self.error.is_some() || self.tests.values().any(|test| !matches!(test.outcome, Outcome::Ignored(_)))
     }
 
     /// Whether the program or one of its tests failed.

@@ -10,6 +10,8 @@ use super::results::{Outcome, ProgramResult, TestResult};
 
 /// Number of programs, and of tests, in the lists of the slowest.
 const SLOWEST: usize = 12;
+/// Maximum number of skipped tests that are named for each reason.
+const NAMED_SKIPS: usize = 2;
 /// Length of the output of each test in the list of failed tests.
 const FAILURE_CHARACTERS: usize = 600;
 
@@ -43,26 +45,29 @@ pub fn count(results: &[ProgramResult]) -> Counts {
 }
 
 /// Returns the line for a program that has ended.
-pub fn progress(result: &ProgramResult) -> String {
+pub fn progress(label: &str, result: &ProgramResult) -> String {
     let status = if result.has_failed() { "FAIL" } else { "ok" };
     let Counts { passed, skipped, .. } = count(std::slice::from_ref(result));
     let counts = format!("{passed} of {} tests passed", result.tests.len());
     let skipped = if skipped == 0 { String::new() } else { format!(", {skipped} skipped") };
-    format!("{status:4} {}  {:34} {counts}{skipped}", minutes(result.time), result.name)
+    format!("{status:4} {}  {label:34} {counts}{skipped}", minutes(result.time))
 }
 
-/// Returns the skipped tests, the times and the failures. The last line has the totals.
-pub fn summary(results: &[ProgramResult], stages: &[(&str, Duration)]) -> String {
+/// Returns the skipped tests and the times.
+pub fn overview(results: &[ProgramResult], stages: &[(&str, Duration)]) -> String {
     let programs = results.iter().map(|result| (result.name.clone(), result.time));
     let sections = [
         skipped(results),
         slowest("Slowest programs", programs),
         slowest("Slowest tests", tests(results).map(|(name, test)| (name, test.time))),
         times("Stages", stages.iter().map(|(name, time)| ((*name).to_owned(), *time))),
-        failures(results),
-        flaky_tests(results),
-        failed_tests(results),
     ];
+    sections.concat()
+}
+
+/// Returns the failures and the flaky tests. The last line has the totals.
+pub fn verdict(results: &[ProgramResult]) -> String {
+    let sections = [failures(results), flaky_tests(results), failed_tests(results)];
     format!("{}\n{}\n", sections.concat(), count(results))
 }
 
@@ -74,19 +79,27 @@ fn tests(results: &[ProgramResult]) -> impl Iterator<Item = (String, &TestResult
 }
 
 fn skipped(results: &[ProgramResult]) -> String {
-    let mut by_reason = BTreeMap::<&str, String>::new();
+    let mut by_reason = BTreeMap::<&str, Vec<String>>::new();
     for (name, test) in tests(results) {
         if let Outcome::Ignored(reason) = &test.outcome {
-            by_reason.entry(reason).or_default().push_str(&format!("    {name}\n"));
+            by_reason.entry(reason).or_default().push(name);
         }
     }
-    let section = |(reason, names): (&str, String)| {
-        let needs = preconditions::parse(reason).ok().flatten().unwrap_or_default();
-        let remedies: String =
-            needs.iter().map(|need| format!("  for {}: {}\n", need.name, need.remedy)).collect();
-        format!("\nSkipped: {reason}\n{remedies}{names}")
+
+    let row = |(reason, names): (&str, Vec<String>)| {
+        let tests =
+            if names.len() > NAMED_SKIPS { format!("{} tests", names.len()) } else { names.join(", ") };
+        format!("  {reason} ({tests})\n{}", remedies(reason))
     };
-    by_reason.into_iter().map(section).collect()
+    let rows: String = by_reason.into_iter().map(row).collect();
+    if rows.is_empty() { rows } else { format!("\nSkipped\n{rows}") }
+}
+
+/// Returns a line for each need in the reason why a test was skipped, which says how to meet the need.
+pub fn remedies(reason: &str) -> String {
+    // Other reasons, and the needs of Python tests, contain their own advice.
+    let Ok(Some(needs)) = preconditions::parse(reason) else { return String::new() };
+    needs.iter().map(|need| format!("    for {}: {}\n", need.name, need.remedy)).collect()
 }
 
 fn slowest(title: &str, rows: impl Iterator<Item = (String, Duration)>) -> String {
@@ -159,9 +172,9 @@ mod tests {
             },
         ];
         let expected = "
-Skipped: needs nft
-  for nft: apt-get install nftables
-    one b
+Skipped
+  needs nft (one b)
+    for nft: apt-get install nftables
 
 Slowest programs (minutes:seconds)
   1:05  one
@@ -183,6 +196,6 @@ Failed tests
 
 2 passed, 2 failed, 1 skipped
 ";
-        assert_eq!(summary(&results, &[("build", time)]), expected);
+        assert_eq!(overview(&results, &[("build", time)]) + &verdict(&results), expected);
     }
 }
