@@ -1,14 +1,26 @@
-//! `cargo xtask nightly`: the long tier. Runs the suites that take too long for `cargo xtask test`.
+//! `cargo xtask nightly`: runs all tests in stages, and resumes after an interruption.
+
+mod journal;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Instant, SystemTime};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use preconditions::*;
 
-use crate::test_runner::minutes;
+use crate::test_runner::{PYTEST_NO_TESTS, minutes, schedule};
 use crate::{build_stats, cargo, endurance, fuzz, sim, sources};
+use journal::Journal;
+
+/// Command line.
+struct Options {
+    stages: Vec<&'static Stage>,
+    /// Whether to repeat the stages that have passed at this commit.
+    again: bool,
+    /// Whether to only show earlier results.
+    status: bool,
+}
 
 /// Suite of the long tier.
 struct Stage {
@@ -19,6 +31,13 @@ struct Stage {
 }
 
 const STAGES: &[Stage] = &[
+    Stage { name: "gate", needs: &[CONTAINERS, &[GO]], run: || execute(&mut script(".ci/run")) },
+    Stage {
+        name: "fresh-debian",
+        needs: &[CONTAINERS, &[DEBOOTSTRAP, IP, RSYNC, UNSHARE]],
+        run: || execute(&mut script("e2e/fresh-debian")),
+    },
+    Stage { name: "lab", needs: &[CONTAINERS, PYTEST], run: || python_tests("lab/tests") },
     Stage {
         name: "conformance",
         needs: &[
@@ -40,44 +59,36 @@ const STAGES: &[Stage] = &[
         needs: &[CONTAINERS, &[BIND, CURL, DIG, GO, MOUNT, UNSHARE]],
         run: certificates,
     },
-    Stage { name: "vm", needs: &[&[ROOT, QEMU, DEBOOTSTRAP, E2FSCK]], run: vm },
-    Stage { name: "node-add", needs: &[CONTAINERS, &[IP, NFT, PYTHON, SSHD, UNSHARE]], run: node_add },
+    Stage { name: "vm", needs: &[PYTEST, &[QEMU, MMDEBSTRAP, E2FSCK]], run: vm },
     Stage { name: "simulator", needs: &[&[GIT]], run: simulator },
+    Stage { name: "load", needs: &[CONTAINERS, &[KUBECTL]], run: load },
     Stage {
-        name: "load",
-        needs: &[CONTAINERS, &[KUBECTL, NGINX, OAUTH2_PROXY, OPENSSL, PYTHON, IP, UNSHARE]],
-        run: load,
+        name: "nginx",
+        needs: &[CONTAINERS, PYTEST, &[NGINX, OAUTH2_PROXY]],
+        run: || python_tests("nginx"),
     },
     Stage {
         name: "operations",
-        needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK, MARIADB, PGBENCH, REDIS]],
+        needs: &[CONTAINERS, &[IP, NFT, PYTHON_VENV, UNSHARE, E2FSCK, MARIADB, PGBENCH, REDIS]],
         run: operations,
     },
-    Stage { name: "networks", needs: &[CONTAINERS, &[GO, IP, NFT, PYTHON, UNSHARE]], run: networks },
+    Stage { name: "networks", needs: &[CONTAINERS, &[GO, IP, NFT, PYTHON_VENV, UNSHARE]], run: networks },
     Stage { name: "backups", needs: &[CONTAINERS, &[GIT, KUBECTL, LOOP_DEVICES]], run: backups },
     Stage {
         name: "images",
         needs: &[CONTAINERS, &[BASH, GO, IP, KUBECTL, PYTHON, SKOPEO, UNSHARE]],
         run: images,
     },
-    Stage {
-        name: "apps",
-        needs: &[CONTAINERS, &[DEBOOTSTRAP, GO, IP, NFT, OPENSSL, PYTHON, SSHD]],
-        run: apps,
-    },
+    Stage { name: "apps", needs: &[CONTAINERS, PYTEST, &[GO, MMDEBSTRAP, SSHD]], run: apps },
     Stage { name: "endurance", needs: &[CONTAINERS, &[GO, LOOP_DEVICES, PYTHON]], run: endurance },
     Stage {
         name: "situations",
-        needs: &[CONTAINERS, &[BASH, BUSYBOX, CURL, IP, KUBECTL, LOOP_DEVICES, OPENSSL, PYTHON, UNSHARE]],
-        run: situations,
+        needs: &[CONTAINERS, PYTEST, &[LOOP_DEVICES]],
+        run: || python_tests("situations"),
     },
     Stage {
         name: "trials",
-        needs: &[
-            CONTAINERS,
-            &[BASH, BUSYBOX, CURL, DNSMASQ, E2FSCK, IP, KUBECTL, LOOP_DEVICES],
-            &[NFT, OPENSSL, PGBENCH, PYTHON, UNSHARE],
-        ],
+        needs: &[CONTAINERS, PYTEST, &[DNSMASQ, E2FSCK, LOOP_DEVICES, PGBENCH, SSHD]],
         run: trials,
     },
     Stage { name: "web", needs: &[CONTAINERS, &[BUSYBOX, CHROMIUM, GO, NODE]], run: web },
@@ -86,16 +97,6 @@ const STAGES: &[Stage] = &[
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
     Stage { name: "churn", needs: &[&[MAKE]], run: churn },
 ];
-
-/// Test of the gateway's memory limit, which runs on the host and in the virtual machine.
-const STALLED_DOWNLOADS: &str = "e2e/vm/stalled-downloads";
-/// Test of `orlop node add` with systemd and a reboot.
-const NODE_ADD: &str = "e2e/vm/node-add";
-/// Script that shares and moves volumes, in the virtual machine.
-const SHARED_VOLUMES: &str = "e2e/vm/shared-volumes";
-/// Trials with time limits, which need an idle host.
-const TIMED_TRIALS: &str =
-    "apps/fifty-releases,replicas/drain,replicas/fencing,replicas/pgbench,replicas/power-cuts";
 
 /// Subcommands of `cargo benchmark`.
 const BENCHMARKS: &[&str] = &[
@@ -113,36 +114,70 @@ const BENCHMARKS: &[&str] = &[
     "service-changes",
 ];
 
-/// `nightly [--only STAGE,STAGE]`: runs the stages, also after one has failed. Returns whether all have passed.
+/// Runs the stages that have not passed at this commit, also after a failure. Returns whether all have passed.
 pub fn run(arguments: &[String]) -> Result<bool> {
-    let mut rows = Vec::new();
-    for stage in selected(arguments)? {
+    let options = parse(arguments)?;
+    if options.status {
+        print_status(&options.stages)?;
+        return Ok(true);
+    }
+
+    let mut failures = Vec::new();
+    for stage in &options.stages {
+        let commit = sim::commit(&sources::root());
+        if !options.again && Journal::load()?.is_done(stage.name, &commit) {
+            println!("=== {}: passed at this commit already; --again repeats it", stage.name);
+            continue;
+        }
+
         println!("\n=== {}", stage.name);
         let started = Instant::now();
         let result = check_needs(&stage.needs.concat()).and_then(|()| (stage.run)());
-        rows.push((stage.name, started.elapsed(), result));
+        let verdict = if result.is_ok() { "passed" } else { "FAILED" };
+        println!("=== {}: {verdict} after {}", stage.name, minutes(started.elapsed()).trim());
+
+        let mut journal = Journal::load()?;
+        journal.record(stage.name, &commit, result.is_ok());
+        journal.save()?;
+        failures.extend(result.err().map(|error| format!("\nFAIL {}: {error:#}\n", stage.name)));
     }
-    println!("\nStages (minutes:seconds)");
-    for (name, time, result) in &rows {
-        let result = result.as_ref().map_or_else(|error| format!("FAIL  {error:#}"), |()| "ok".to_owned());
-        println!("{}  {name:12} {result}", minutes(*time));
-    }
-    let failed = rows.iter().filter(|(_, _, result)| result.is_err()).count();
-    println!("\n{} passed, {failed} failed", rows.len() - failed);
-    Ok(failed == 0)
+
+    print_status(&options.stages)?;
+    let passed = options.stages.len() - failures.len();
+    println!("{}\n{passed} passed, {} failed", failures.concat(), failures.len());
+    Ok(failures.is_empty())
 }
 
-fn selected(arguments: &[String]) -> Result<Vec<&'static Stage>> {
+fn print_status(stages: &[&Stage]) -> Result<()> {
+    let journal = Journal::load()?;
+    println!("\nStages (the checkout is at {})", sim::commit(&sources::root()));
+    for stage in stages {
+        println!("  {:13} {}", stage.name, journal.describe(stage.name));
+    }
+    Ok(())
+}
+
+fn parse(arguments: &[String]) -> Result<Options> {
     let find = |name: &str| {
         let names = || STAGES.iter().map(|stage| stage.name).collect::<Vec<_>>().join(", ");
         let stage = STAGES.iter().find(|stage| stage.name == name);
         stage.with_context(|| format!("unknown stage {name}; the stages are {}", names()))
     };
-    match arguments {
-        [] => Ok(STAGES.iter().collect()),
-        [flag, names] if flag == "--only" => names.split(',').map(find).collect(),
-        _ => bail!("expected no arguments, or --only STAGE"),
+
+    let mut options = Options { stages: STAGES.iter().collect(), again: false, status: false };
+    let mut arguments = arguments.iter();
+    while let Some(argument) = arguments.next() {
+        match argument.as_str() {
+            "--again" => options.again = true,
+            "--status" => options.status = true,
+            "--only" => {
+                let names = arguments.next().context("--only needs a stage")?;
+                options.stages = names.split(',').map(find).collect::<Result<_>>()?;
+            }
+            _ => bail!("unexpected argument {argument}"),
+        }
     }
+    Ok(options)
 }
 
 fn check_needs(needs: &[Need]) -> Result<()> {
@@ -200,55 +235,20 @@ fn gateway_api() -> Result<()> {
     execute(script("e2e/gateway-api/run").arg(orlop).env("PATH", std::env::join_paths(path)?))
 }
 
-fn node_add() -> Result<()> {
-    execute(script("e2e/networks/tests/node-add.sh").arg(cargo::build_orlop("release")?))
+fn vm() -> Result<()> {
+    execute(&mut script("e2e/clients/prepare-guest"))?;
+    let runtime = test_executable(&["-p", "orlop-runtime", "--test", "runtime"])?;
+    let hostfs = test_executable(&["-p", "orlop-hostfs", "--lib"])?;
+
+    // An emulated machine keeps all cores busy, so the tests run one at a time.
+    execute(pytest("vm")?.env("ORLOP_TEST_RUNTIME_TESTS", runtime).env("ORLOP_TEST_HOSTFS_TESTS", hostfs))
 }
 
-fn vm() -> Result<()> {
-    let orlop = cargo::build_orlop("release")?;
-    let tests =
-        cargo::executables(&["test", "--release", "--no-run", "-p", "orlop-runtime", "--test", "runtime"])?;
-    let tests = tests.iter().find(|artifact| artifact.profile.test).and_then(|it| it.executable.as_ref());
-    let tests = tests.context("cargo did not build the tests of the runtime")?;
-    let nfs = cargo::executables(&["test", "--release", "--no-run", "-p", "orlop-hostfs", "--lib"])?;
-    let nfs = nfs.iter().find(|artifact| artifact.profile.test).and_then(|it| it.executable.as_ref());
-    let nfs = nfs.context("cargo did not build the tests of hostfs")?;
-    let image = sources::root().join("target/vm");
-    if !image.join("root.img").exists() {
-        execute(
-            script("e2e/vm/vm").arg("build").arg(&image).args(["--include", "openssh-server,openssh-client"]),
-        )?;
-    }
-    let in_machine = |program: &str, command: &str| {
-        let mut vm = script("e2e/vm/vm");
-        vm.arg("run").arg(&image).args([
-            "--timeout",
-            "2400",
-            "--on-reboot",
-            "restart",
-            "--put",
-            NODE_ADD,
-            "--put",
-            SHARED_VOLUMES,
-            "--put",
-            program,
-            "--put",
-            STALLED_DOWNLOADS,
-            "--",
-        ]);
-        execute(vm.args(["env", "ORLOP_TIMEOUT_FACTOR=10", "bash", "-o", "pipefail", "-c", command]))
-    };
-    // The machine has cgroup v2, so the test for v1 is skipped. All other tests of the runtime must run.
-    let runtime =
-        "./runtime-* --skip same_rules_on_cgroup_v2 | tee /tmp/log && ! grep -q 'ignored (needs' /tmp/log";
-    all([
-        in_machine(&orlop, "./orlop demo"),
-        in_machine(&orlop, "unshare --net ./stalled-downloads ./orlop"),
-        in_machine(&orlop, "./node-add ./orlop"),
-        in_machine(nfs.as_str(), "./hostfs-* --ignored nfs::"),
-        in_machine(&orlop, "./shared-volumes ./orlop"),
-        in_machine(tests.as_str(), runtime),
-    ])
+/// Builds the optimised test program that these flags of `cargo test` select, and returns its path.
+fn test_executable(selection: &[&str]) -> Result<PathBuf> {
+    let artifacts = cargo::executables(&[&["test", "--release", "--no-run"], selection].concat())?;
+    let tests = artifacts.into_iter().find(|artifact| artifact.profile.test).and_then(|it| it.executable);
+    Ok(tests.with_context(|| format!("cargo built no tests for {selection:?}"))?.into())
 }
 
 fn simulator() -> Result<()> {
@@ -268,10 +268,8 @@ fn load() -> Result<()> {
     let mut tests = suite_command("under_load");
     let cluster = execute(tests.args(["--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", &orlop));
     let cluster = all([cluster, on_shared_cluster(&orlop)]);
-    let downloads =
-        execute(Command::new("unshare").arg("--net").arg(sources::root().join(STALLED_DOWNLOADS)).arg(orlop));
     let mut gateway = cargo::command(&["test", "--release", "-p", "orlop-gateway", "--test", "gateway"]);
-    all([cluster, downloads, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
+    all([cluster, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
 }
 
 /// Tests `orlop why` with 1,000 random policies, and with a silent node; and scale to zero.
@@ -323,9 +321,8 @@ fn images() -> Result<()> {
 }
 
 fn apps() -> Result<()> {
-    execute(&mut script("e2e/clients/prepare"))?;
-    let orlop = cargo::build_orlop("release")?;
-    all(["e2e/apps/run", "e2e/apps/from-bare-hosts"].map(|path| execute(script(path).arg(&orlop))))
+    execute(&mut script("e2e/clients/prepare-apps"))?;
+    execute(&mut pytest("apps")?)
 }
 
 /// Runs new seeds on the cores. On real hosts, runs the checked-in scripts, and then an hour of new seeds.
@@ -339,30 +336,11 @@ fn endurance() -> Result<()> {
     all([execute(&mut edits), run(&["--checked-in"]), run(&["--minutes", "60"])])
 }
 
-/// Grades the answers about each situation, and tries the fixes that `orlop why` must find.
-fn situations() -> Result<()> {
-    let orlop = cargo::build_orlop("release")?;
-    let kubectl = programs::kubectl().context("kubectl is not installed")?;
-
-    let mut run = script("e2e/situations/run");
-    run.arg("--orlop").arg(orlop).arg("--kubectl").arg(kubectl);
-    execute(run.args(["--fix-with", "orlop why $ASK ${TO:+--to $TO} --fix --yes"]))
-}
-
 /// Runs the workloads and edits that are known to cause trouble.
 fn trials() -> Result<()> {
-    let orlop = cargo::build_orlop("release")?;
-    let kubectl = programs::kubectl().context("kubectl is not installed")?;
-
     execute(&mut script("e2e/clients/prepare-trials"))?;
-    let prepared = programs::clients_dir().join("trials/bin");
-    let path = std::env::join_paths(programs::search_path().into_iter().chain([prepared]))?;
-
-    let run = |flags: &[&str]| {
-        let mut run = script("e2e/trials/run");
-        execute(run.arg("--orlop").arg(&orlop).arg("--kubectl").arg(&kubectl).args(flags).env("PATH", &path))
-    };
-    all([run(&["--skip", TIMED_TRIALS]), run(&["--only", TIMED_TRIALS, "--jobs", "1"])])
+    execute(&mut script("e2e/clients/prepare-backups"))?;
+    python_tests("trials")
 }
 
 fn certificates() -> Result<()> {
@@ -399,6 +377,27 @@ fn churn() -> Result<()> {
 }
 
 // === steps ===
+
+/// Runs the Python tests in a folder of `e2e` side by side, and then the tests that measure time, one at a time.
+fn python_tests(folder: &str) -> Result<()> {
+    let workers = schedule::python_workers(schedule::default_slots()).to_string();
+    let untimed = execute(pytest(folder)?.args(["-m", "not timed", "-n", &workers]));
+
+    let timed = pytest(folder)?.args(["-m", "timed"]).status().context("cannot start e2e/pytest")?;
+    if timed.success() || timed.code() == Some(PYTEST_NO_TESTS) {
+        return untimed;
+    }
+    all([untimed, Err(anyhow!("`e2e/pytest {folder} -m timed` failed with {timed}"))])
+}
+
+/// Installs the clients, builds the release, and returns the command for the Python tests in a folder of `e2e`.
+fn pytest(folder: &str) -> Result<Command> {
+    execute(&mut script("e2e/clients/prepare"))?;
+    let mut pytest = script("e2e/pytest");
+    // With CI=true, a test whose needs are not met fails instead of being skipped.
+    pytest.arg(folder).env("CI", "true").env("ORLOP_TEST_BINARY", cargo::build_orlop("release")?);
+    Ok(pytest)
+}
 
 /// Returns the command that runs a suite of the end-to-end tests. Further arguments go to the test harness.
 fn suite_command(suite: &str) -> Command {
@@ -440,7 +439,9 @@ mod tests {
     fn stages_are_selected_by_name() {
         let names = |arguments: &[&str]| {
             let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
-            selected(&arguments).ok().map(|stages| stages.iter().map(|stage| stage.name).collect::<Vec<_>>())
+            parse(&arguments)
+                .ok()
+                .map(|options| options.stages.iter().map(|stage| stage.name).collect::<Vec<_>>())
         };
         assert_eq!(names(&[]).unwrap().len(), STAGES.len());
         assert_eq!(names(&["--only", "vm,fuzz"]), Some(vec!["vm", "fuzz"]));

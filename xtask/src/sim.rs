@@ -84,7 +84,7 @@ fn simulate(binary: &Path, flags: &[&str], seed: u64, seeds: u64) -> Result<SimR
 }
 
 /// Current commit, with the suffix `-dirty` if there are uncommitted changes.
-fn commit(root: &Path) -> String {
+pub(crate) fn commit(root: &Path) -> String {
     let describe = Command::new("git")
         .args(["describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"])
         .current_dir(root)
