@@ -1,4 +1,5 @@
 """The visitors of the site. They write numbered rows, jobs and files through its public HTTPS address."""
+
 import http.client
 import itertools
 import json
@@ -11,7 +12,7 @@ from dataclasses import dataclass
 from history import TIMEOUT_FACTOR, now, wait_until
 from provider import SITE
 
-CLIENTS = ('rows', 'jobs', 'files')
+CLIENTS = ("rows", "jobs", "files")
 INTERVAL = 0.4
 # Like a browser, a client tries the next address of the name if one does not accept the connection.
 CONNECT_TIMEOUT = 1 * TIMEOUT_FACTOR
@@ -34,8 +35,8 @@ class Write:
 
 def summary(body):
     """Returns the title of an error page, or the beginning of another response."""
-    title = re.search('<title>(.*)</title>', body)
-    return title[1] if title else ' '.join(body.split())[:160]
+    title = re.search("<title>(.*)</title>", body)
+    return title[1] if title else " ".join(body.split())[:160]
 
 
 class Clients:
@@ -67,8 +68,8 @@ class Clients:
             try:
                 return socket.create_connection((address, 443), CONNECT_TIMEOUT), address
             except OSError as error:
-                errors.append(f'{address}: {error}')
-        raise RequestError(', '.join(errors))
+                errors.append(f"{address}: {error}")
+        raise RequestError(", ".join(errors))
 
     def request(self, method, path):
         """Returns the JSON of the response. Raises RequestError."""
@@ -80,21 +81,22 @@ class Clients:
             connection.sock = self.tls.wrap_socket(stream, server_hostname=SITE)
             connection.request(method, path)
             response = connection.getresponse()
-            body = response.read().decode(errors='replace')
+            body = response.read().decode(errors="replace")
         except (OSError, http.client.HTTPException) as error:
-            raise RequestError(f'{address}: {error!r}') from error
+            raise RequestError(f"{address}: {error!r}") from error
         finally:
             connection.close()
 
         if response.status != 200:
-            raise RequestError(f'{address}: status {response.status}: {summary(body)}')
+            raise RequestError(f"{address}: status {response.status}: {summary(body)}")
         return json.loads(body)
 
     def read(self, path):
         """Returns the JSON at a path, or None if the site does not answer within 15 seconds."""
+
         def attempt():
             try:
-                return [self.request('GET', path)]
+                return [self.request("GET", path)]
             except RequestError:
                 return None
 
@@ -109,12 +111,14 @@ class Clients:
             start = now()
             error = None
             try:
-                self.request('PUT', f'/{client}/{number}')
+                self.request("PUT", f"/{client}/{number}")
             except RequestError as failure:
                 error = str(failure)
 
             if bool(error) != bool(writes and writes[-1].error):
-                self.history.log(f'{client} fail: {error}' if error else f'{client} are acknowledged again')
+                self.history.log(
+                    f"{client} fail: {error}" if error else f"{client} are acknowledged again"
+                )
             writes.append(Write(number, start, now(), error))
 
     def failing(self, since):
@@ -123,6 +127,8 @@ class Clients:
 
         def works(writes):
             last = writes[-count:]
-            return len(last) == count and all(write.start >= since and not write.error for write in last)
+            return len(last) == count and all(
+                write.start >= since and not write.error for write in last
+            )
 
         return {client for client, writes in self.writes.items() if not works(writes)}

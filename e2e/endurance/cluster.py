@@ -1,4 +1,5 @@
 """The team's hosts: what the test knows of them, and what root on a server sees of the cluster."""
+
 import json
 import re
 from dataclasses import dataclass
@@ -9,25 +10,25 @@ from project import NAME, NEEDED_BY
 from provider import REPOSITORY
 
 # Hosts that the team can add later, by their kinds of network.
-UNUSED_HOSTS = {'e': 'public', 'f': 'home'}
-LAPTOPS = ('laptop', 'laptop2')
-BEHIND_NAT = ('home', 'symmetric')
-BACKUP_KEY = '/var/lib/backup.key'
-STATEFUL = ('db', 'web', 'cache', 'worker')
+UNUSED_HOSTS = {"e": "public", "f": "home"}
+LAPTOPS = ("laptop", "laptop2")
+BEHIND_NAT = ("home", "symmetric")
+BACKUP_KEY = "/var/lib/backup.key"
+STATEFUL = ("db", "web", "cache", "worker")
 # Reasons of findings about a node that still takes pods.
-ABOUT_REPLICAS = ('FailoverBlocked', 'ReplicaBehind', 'ReplicaUnsupported')
+ABOUT_REPLICAS = ("FailoverBlocked", "ReplicaBehind", "ReplicaUnsupported")
 
 # What a host runs besides Orlop, as its /etc/rc.local. The firewall lets in the documented ports.
 OTHER_SOFTWARE = {
-    'none': '',
-    'firewall': '''nft 'table inet filter {
+    "none": "",
+    "firewall": """nft 'table inet filter {
         chain input { type filter hook input priority 0; policy drop; iif lo accept; ct state established,related accept
             meta l4proto { icmp, icmpv6 } accept; tcp dport { 22, 80, 443, 6443 } accept; udp dport 51843 accept; }
         chain forward { type filter hook forward priority 0; policy drop; ct state established,related accept; }
-    }' ''',
-    'private-range': '''ip link add private type bridge; ip link set private up
-        ip address add 10.0.0.2/32 dev private; ip route add 10.0.0.0/8 dev private''',
-    'dns-server': 'dnsmasq --conf-file=/dev/null --user=root --pid-file=',
+    }' """,
+    "private-range": """ip link add private type bridge; ip link set private up
+        ip address add 10.0.0.2/32 dev private; ip route add 10.0.0.0/8 dev private""",
+    "dns-server": "dnsmasq --conf-file=/dev/null --user=root --pid-file=",
 }
 
 
@@ -45,9 +46,9 @@ class Host:
     # `server`, `node`, or None while the host is not part of the cluster.
     role: object = None
     # A key of OTHER_SOFTWARE.
-    software: str = 'none'
+    software: str = "none"
     # MiB for pods.
-    memory: str = '1024'
+    memory: str = "1024"
     is_up: bool = True
     # Whether it was removed from the cluster while it was off.
     is_retired: bool = False
@@ -57,12 +58,16 @@ class Host:
 
 def sites(hosts):
     """Returns the arguments of `lab up` for the hosts, and for the other machines of the test."""
+
     def site(first):
-        return ','.join(host.name for host in hosts if first.name in (host.name, host.network)) + f'={first.network}'
+        return (
+            ",".join(host.name for host in hosts if first.name in (host.name, host.network))
+            + f"={first.network}"
+        )
 
     names = {host.name for host in hosts}
     own = [site(host) for host in hosts if host.network not in names]
-    return [*own, ','.join([*LAPTOPS, 'visitor']) + '=home', 'provider=public']
+    return [*own, ",".join([*LAPTOPS, "visitor"]) + "=home", "provider=public"]
 
 
 class Cluster:
@@ -80,7 +85,9 @@ class Cluster:
 
     def members(self, *roles):
         """Returns the names of the hosts with one of these roles, or of all that are part of the cluster."""
-        return [name for name, host in self.hosts.items() if host.role in (roles or ('server', 'node'))]
+        return [
+            name for name, host in self.hosts.items() if host.role in (roles or ("server", "node"))
+        ]
 
     def running(self, *roles):
         """Returns those members that are on and connected."""
@@ -106,33 +113,39 @@ class Cluster:
 
     def has_quorum(self, without=None):
         """Returns whether most servers run, and the laptop and the hosts behind NAT can reach one of them."""
-        servers = [name for name in self.running('server') if name != without]
-        return 2 * len(servers) > len(self.members('server')) and bool(self.public(servers))
+        servers = [name for name in self.running("server") if name != without]
+        return 2 * len(servers) > len(self.members("server")) and bool(self.public(servers))
 
     def services_with_data(self, name, project):
         """Returns the services whose files are on a host."""
-        stateful = [service for service in STATEFUL if service != 'worker' or project.has_reports]
+        stateful = [service for service in STATEFUL if service != "worker" or project.has_reports]
         return [service for service in stateful if name in self.placement.get(service, ())]
 
     def clients_that_need(self, name):
         """Returns the clients that cannot be served while a host is down, as `docs/promises.md` describes."""
         others = [other for other in self.running() if other != name]
-        servers = [other for other in others if self.hosts[other].role == 'server']
-        has_quorum = 2 * len(servers) > len(self.members('server'))
+        servers = [other for other in others if self.hosts[other].role == "server"]
+        has_quorum = 2 * len(servers) > len(self.members("server"))
 
         needs_relay = len(self.public(others)) < len(others) and not self.public(servers)
-        has_all_proxies = self.placement.get('proxy', set()).isdisjoint(others) and not has_quorum
+        has_all_proxies = self.placement.get("proxy", set()).isdisjoint(others) and not has_quorum
         if not self.public(others) or needs_relay or has_all_proxies:
-            return NEEDED_BY['proxy']
-        return {client for service in ('db', 'web', 'cache') if name in self.placement.get(service, ())
-                for client in NEEDED_BY[service]}
+            return NEEDED_BY["proxy"]
+        return {
+            client
+            for service in ("db", "web", "cache")
+            if name in self.placement.get(service, ())
+            for client in NEEDED_BY[service]
+        }
 
     def describe(self, name):
         """Returns the words by which scripts and patterns can name a host."""
         host = self.hosts[name]
-        holds = [f'@{service}' for service in STATEFUL[:3] if name in self.placement.get(service, ())]
-        entry = ['@entry'] if name == self.entry else []
-        replica = ['@replica'] if name == self.database_replica else []
+        holds = [
+            f"@{service}" for service in STATEFUL[:3] if name in self.placement.get(service, ())
+        ]
+        entry = ["@entry"] if name == self.entry else []
+        replica = ["@replica"] if name == self.database_replica else []
         return [*holds, *replica, *entry, name, host.role, self.kind_of_network(name)]
 
     def resolve(self, word):
@@ -141,33 +154,44 @@ class Cluster:
 
     def prepare(self, name):
         """Sets up what a host has before Orlop: SSH, trusted certificates, and other software."""
-        self.network.lab('sshd', name)
+        self.network.lab("sshd", name)
         if self.kind_of_network(name) in BEHIND_NAT:
             self.network.forward_ssh(name)
 
-        trusted = '/etc/ssl/certs/ca-certificates.crt'
+        trusted = "/etc/ssl/certs/ca-certificates.crt"
         self.network.write(name, trusted, self.provider.trusted.read_text())
-        self.network.write(name, '/etc/rc.local', f'#!/bin/sh -e\n{OTHER_SOFTWARE[self.hosts[name].software]}\n', '755')
-        self.network.must(name, '/etc/rc.local')
+        self.network.write(
+            name,
+            "/etc/rc.local",
+            f"#!/bin/sh -e\n{OTHER_SOFTWARE[self.hosts[name].software]}\n",
+            "755",
+        )
+        self.network.must(name, "/etc/rc.local")
 
     def configure(self, name, has_schedule, backup_key):
         """Writes the files that Orlop reads on a new host."""
         # The hosts of the lab share /tmp, and a power cut would leave files there.
-        for role in ('server', 'agent'):
-            self.network.write(name, f'/etc/orlop/{role}.env', 'TMPDIR=/run\n')
-        self.network.write(name, BACKUP_KEY, backup_key, '600')
+        for role in ("server", "agent"):
+            self.network.write(name, f"/etc/orlop/{role}.env", "TMPDIR=/run\n")
+        self.network.write(name, BACKUP_KEY, backup_key, "600")
         self.write_settings(name, has_schedule)
 
     def write_settings(self, name, has_schedule):
         """Writes the settings of a host. Only a server can have the schedule of the backups."""
-        total = int(re.search(r'MemTotal: +(\d+)', Path('/proc/meminfo').read_text())[1]) // 1024
-        settings = {'system-reserved': f'memory={total - int(self.hosts[name].memory)}Mi',
-                    'eviction-pressure-transition-period': '10s'}
+        total = int(re.search(r"MemTotal: +(\d+)", Path("/proc/meminfo").read_text())[1]) // 1024
+        settings = {
+            "system-reserved": f"memory={total - int(self.hosts[name].memory)}Mi",
+            "eviction-pressure-transition-period": "10s",
+        }
         if has_schedule:
-            settings |= {'backup-repository': REPOSITORY, 'backup-key-file': BACKUP_KEY, 'backup-schedule': '* * * * *'}
+            settings |= {
+                "backup-repository": REPOSITORY,
+                "backup-key-file": BACKUP_KEY,
+                "backup-schedule": "* * * * *",
+            }
 
-        text = ''.join(f'{key}: {json.dumps(value)}\n' for key, value in settings.items())
-        self.network.write(name, '/etc/orlop/config.yaml', text)
+        text = "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items())
+        self.network.write(name, "/etc/orlop/config.yaml", text)
 
     def update_dns(self, without=None):
         """Points the name of the site at the members that accept connections."""
@@ -176,65 +200,85 @@ class Cluster:
 
     def unit(self, name):
         """Returns the systemd unit of a member."""
-        return 'orlop-server' if self.hosts[name].role == 'server' else 'orlop-agent'
+        return "orlop-server" if self.hosts[name].role == "server" else "orlop-agent"
 
     def ask(self, arguments, seconds=90):
         """Returns the JSON that `orlop ARGUMENTS` prints on a server. Raises Unavailable if none answers in time."""
         errors = {}
 
         def attempt():
-            for server in self.running('server'):
-                result = self.network.run(server, f'orlop {arguments} -o json --request-timeout 5s')
-                if result.stdout.startswith('{'):
+            for server in self.running("server"):
+                result = self.network.run(server, f"orlop {arguments} -o json --request-timeout 5s")
+                if result.stdout.startswith("{"):
                     return json.loads(result.stdout)
-                errors[server] = f'on {server}, {result}'
+                errors[server] = f"on {server}, {result}"
             return None
 
         if answer := wait_until(attempt, seconds, interval=1):
             return answer
-        raise Unavailable('\n'.join(errors.values()))
+        raise Unavailable("\n".join(errors.values()))
 
     def pods(self):
         """Returns the pods of the application that run or are about to."""
-        pods = self.ask(f'get pods -n {NAME}')['items']
-        return [pod for pod in pods if pod['status'].get('phase') in ('Pending', 'Running')]
+        pods = self.ask(f"get pods -n {NAME}")["items"]
+        return [pod for pod in pods if pod["status"].get("phase") in ("Pending", "Running")]
 
     def claims_on(self, name):
         """Returns the names of the claims whose volumes are on a host, also those that no service uses any more."""
-        volumes = [volume['spec'] for volume in self.ask('get persistentvolumes')['items']]
-        return [spec['claimRef']['name'] for spec in volumes if spec['csi']['volumeAttributes']['node'] == name]
+        volumes = [volume["spec"] for volume in self.ask("get persistentvolumes")["items"]]
+        return [
+            spec["claimRef"]["name"]
+            for spec in volumes
+            if spec["csi"]["volumeAttributes"]["node"] == name
+        ]
 
     def read_placement(self, project):
         """Updates `placement`. A service whose pods wait for a host that is down keeps that host."""
-        pods = [pod for pod in self.pods() if 'nodeName' in pod['spec'] and 'deletionTimestamp' not in pod['metadata']]
-        for service in ('proxy', *STATEFUL):
-            label = ('app.orlop.dev/service', project.name(service))
-            nodes = {pod['spec']['nodeName'] for pod in pods if label in pod['metadata'].get('labels', {}).items()}
+        pods = [
+            pod
+            for pod in self.pods()
+            if "nodeName" in pod["spec"] and "deletionTimestamp" not in pod["metadata"]
+        ]
+        for service in ("proxy", *STATEFUL):
+            label = ("app.orlop.dev/service", project.name(service))
+            nodes = {
+                pod["spec"]["nodeName"]
+                for pod in pods
+                if label in pod["metadata"].get("labels", {}).items()
+            }
             self.placement[service] = nodes or self.placement.get(service, set())
 
     def unready(self):
         """Returns what keeps the running members from taking pods, one line each."""
-        for server in self.running('server'):
-            result = self.network.run(server, 'orlop get --raw /readyz --request-timeout 5s')
+        for server in self.running("server"):
+            result = self.network.run(server, "orlop get --raw /readyz --request-timeout 5s")
             if result.status != 0:
-                return [f'on {server}, {result}']
+                return [f"on {server}, {result}"]
         try:
-            nodes = {node['metadata']['name']: node for node in self.ask('get nodes', seconds=0)['items']}
+            nodes = {
+                node["metadata"]["name"]: node for node in self.ask("get nodes", seconds=0)["items"]
+            }
         except Unavailable as error:
             return [str(error)]
 
         # A Node stays ready for some seconds after its host has stopped.
-        findings = self.ask('status')['sections']['nodes']['findings']
-        silent = {it['name']: it['message'] for it in findings
-                  if it['health'] in ('problem', 'unknown') and it['reason'] not in ABOUT_REPLICAS}
+        findings = self.ask("status")["sections"]["nodes"]["findings"]
+        silent = {
+            it["name"]: it["message"]
+            for it in findings
+            if it["health"] in ("problem", "unknown") and it["reason"] not in ABOUT_REPLICAS
+        }
 
         def reasons(name):
             if name not in nodes:
-                return ['it has no Node']
-            conditions = nodes[name]['status'].get('conditions', [])
-            wrong = [it['type'] + '=' + it['status'] for it in conditions
-                     if it['status'] != ('True' if it['type'] == 'Ready' else 'False')]
-            taints = [taint['key'] for taint in nodes[name]['spec'].get('taints', [])]
+                return ["it has no Node"]
+            conditions = nodes[name]["status"].get("conditions", [])
+            wrong = [
+                it["type"] + "=" + it["status"]
+                for it in conditions
+                if it["status"] != ("True" if it["type"] == "Ready" else "False")
+            ]
+            taints = [taint["key"] for taint in nodes[name]["spec"].get("taints", [])]
             return wrong + taints + ([silent[name]] if name in silent else [])
 
-        return [f'node {name}: {reason}' for name in self.running() for reason in reasons(name)]
+        return [f"node {name}: {reason}" for name in self.running() for reason in reasons(name)]

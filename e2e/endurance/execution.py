@@ -1,4 +1,5 @@
 """Runs the steps of one seed or script on real hosts, and checks the promises after each."""
+
 import threading
 import traceback
 
@@ -45,7 +46,7 @@ class Execution:
         except Ended:
             self.has_ended = True
         except Unavailable as error:
-            self.history.fail('Result', f'no server answers, although they have a quorum:\n{error}')
+            self.history.fail("Result", f"no server answers, although they have a quorum:\n{error}")
             self.has_ended = True
         except Exception:
             self.error = traceback.format_exc()
@@ -53,9 +54,9 @@ class Execution:
 
     def run_steps(self):
         """Sets up the cluster, and runs one or two steps at a time."""
-        self.history.log('setup\n' + str(self.script))
+        self.history.log("setup\n" + str(self.script))
         team = self.team = Team(self.script, self.history, self.folder, self.tools)
-        operations.found_cluster(team, self.script.setup('host'))
+        operations.found_cluster(team, self.script.setup("host"))
         team.clients.start()
         data.watch_writers(team)
         replicas.watch_queue(team)
@@ -83,9 +84,11 @@ class Execution:
     def begin(self, line):
         """Starts a step in a thread of its own, and returns when it counts as running."""
         self.script.lines.append(line)
-        self.history.steps = str(line) if line.delay is None else f'{self.history.steps} {line}'
+        self.history.steps = str(line) if line.delay is None else f"{self.history.steps} {line}"
         arguments = catalog.resolve(self.team, line)
-        self.history.log(f'STEP {line}' + (f' (that is {arguments["host"]})' if 'host' in arguments else ''))
+        self.history.log(
+            f"STEP {line}" + (f" (that is {arguments['host']})" if "host" in arguments else "")
+        )
         has_begun = threading.Event()
 
         def run():
@@ -109,21 +112,36 @@ class Execution:
             return not cluster.has_quorum() or not cluster.unready()
 
         if not wait_until(is_ready, RECOVERY_SECONDS, interval=1):
-            reasons = '\n'.join(cluster.unready())
-            self.history.end('Uptime', f'nodes are not ready {RECOVERY_SECONDS} s after {self.history.steps}:\n'
-                                       + reasons)
+            reasons = "\n".join(cluster.unready())
+            self.history.end(
+                "Uptime",
+                f"nodes are not ready {RECOVERY_SECONDS} s after {self.history.steps}:\n" + reasons,
+            )
 
         if failing := team.wait_for_clients():
             data.check_images(team)
-            errors = {write.error for client in failing for write in team.clients.writes[client][-5:] if write.error}
-            self.history.end('Uptime', f'requests for {", ".join(sorted(failing))} still fail {RECOVERY_SECONDS} s '
-                                       f'after {self.history.steps}:\n' + '\n'.join(sorted(errors)))
+            errors = {
+                write.error
+                for client in failing
+                for write in team.clients.writes[client][-5:]
+                if write.error
+            }
+            self.history.end(
+                "Uptime",
+                f"requests for {', '.join(sorted(failing))} still fail {RECOVERY_SECONDS} s "
+                f"after {self.history.steps}:\n" + "\n".join(sorted(errors)),
+            )
 
         self.history.close_periods()
         if cluster.has_quorum():
             cluster.read_placement(team.project)
-            self.history.log('recovered: ' + ', '.join(f'{service} on {"+".join(sorted(nodes))}'
-                                                       for service, nodes in cluster.placement.items()))
+            self.history.log(
+                "recovered: "
+                + ", ".join(
+                    f"{service} on {'+'.join(sorted(nodes))}"
+                    for service, nodes in cluster.placement.items()
+                )
+            )
         replicas.settle(team)
         for checker in CHECKERS:
             checker.check(team)
@@ -141,9 +159,9 @@ class Execution:
 
         network = self.team.network
         for host in self.team.cluster.hosts:
-            if journal := network.run(host, 'journalctl').stdout:
-                (self.folder / f'{host}.log').write_text(journal)
-        for server in self.team.cluster.running('server')[:1]:
-            commands = ('status', 'why', 'get pods,pvc -A -o wide', 'events -A', 'get pv -o yaml')
-            script = '; '.join(f'orlop {command} --request-timeout 5s 2>&1' for command in commands)
-            (self.folder / 'cluster.log').write_text(network.run(server, script).stdout)
+            if journal := network.run(host, "journalctl").stdout:
+                (self.folder / f"{host}.log").write_text(journal)
+        for server in self.team.cluster.running("server")[:1]:
+            commands = ("status", "why", "get pods,pvc -A -o wide", "events -A", "get pv -o yaml")
+            script = "; ".join(f"orlop {command} --request-timeout 5s 2>&1" for command in commands)
+            (self.folder / "cluster.log").write_text(network.run(server, script).stdout)

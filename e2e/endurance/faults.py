@@ -1,4 +1,5 @@
 """How the world breaks hosts, and what `docs/promises.md` allows meanwhile."""
+
 import time
 
 import replicas
@@ -16,12 +17,12 @@ AUTOMATIC_FAILOVER_SECONDS = 90 + 30
 
 def choose_host(team, random):
     """Returns the argument that names a member."""
-    return {'host': random.choice(team.cluster.members())}
+    return {"host": random.choice(team.cluster.members())}
 
 
 def choose_time(team, random):
     """Returns the arguments for a host that is gone for a moment, or long enough for its pods to be replaced."""
-    return {**choose_host(team, random), 'seconds': str(random.choice([0, 5, 25]))}
+    return {**choose_host(team, random), "seconds": str(random.choice([0, 5, 25]))}
 
 
 def is_only_fault(team, host, **_):
@@ -33,8 +34,10 @@ def lose(team, host, reason, is_long=False):
     """Records that a host is about to fail. Returns the periods of the outage and the problem that this causes."""
     cluster = team.cluster
     replicas.before_fault(team, host, is_long)
-    has_all_proxies = cluster.placement['proxy'] == {host} or team.is_disturbed
-    team.history.allow_outage(CLIENTS, reason, REPLACEMENT_SECONDS if has_all_proxies else FAILOVER_SECONDS)
+    has_all_proxies = cluster.placement["proxy"] == {host} or team.is_disturbed
+    team.history.allow_outage(
+        CLIENTS, reason, REPLACEMENT_SECONDS if has_all_proxies else FAILOVER_SECONDS
+    )
 
     # A step at the same time may just be moving pods to this host.
     clients = CLIENTS if team.is_disturbed else cluster.clients_that_need(host)
@@ -44,7 +47,7 @@ def lose(team, host, reason, is_long=False):
 
 def regain(team, host):
     """Records that a host is about to return."""
-    team.history.allow_outage(CLIENTS, f'{host} returns', FAILOVER_SECONDS)
+    team.history.allow_outage(CLIENTS, f"{host} returns", FAILOVER_SECONDS)
     team.cluster.hosts[host].is_up = True
 
 
@@ -53,7 +56,7 @@ def interrupt(team, host, reason, stop, seconds, start):
     lose(team, host, reason)
     team.network.lab(*stop)
     team.faults[host].end = now()
-    team.history.allow_outage(CLIENTS, f'{host} is gone', FAILOVER_SECONDS)
+    team.history.allow_outage(CLIENTS, f"{host} is gone", FAILOVER_SECONDS)
     time.sleep(int(seconds))
 
     regain(team, host)
@@ -62,7 +65,7 @@ def interrupt(team, host, reason, stop, seconds, start):
 
 def switch_off(team, host):
     """Cuts the power of a host until `end_absence`."""
-    take_away(team, host, f'{host} has lost power', ('power', host, 'off'))
+    take_away(team, host, f"{host} has lost power", ("power", host, "off"))
 
 
 def take_away(team, host, reason, stop):
@@ -70,9 +73,11 @@ def take_away(team, host, reason, stop):
 
     If the cluster has a quorum without it, it must send an alert, and make the failovers that it has shown as automatic.
     """
-    outage, problem = team.notes['absence'] = lose(team, host, reason, is_long=True)
+    outage, problem = team.notes["absence"] = lose(team, host, reason, is_long=True)
     outage.is_lasting = problem.is_lasting = True
-    automatic = [claim for claim in replicas.usable(team, host) if team.replicas[claim]['isAutomatic']]
+    automatic = [
+        claim for claim in replicas.usable(team, host) if team.replicas[claim]["isAutomatic"]
+    ]
 
     since = now()
     team.network.lab(*stop)
@@ -83,7 +88,7 @@ def take_away(team, host, reason, stop):
     if automatic and has_all_data(team, host, automatic):
         outage.is_lasting = False
         outage.end = now() + AUTOMATIC_FAILOVER_SECONDS * TIMEOUT_FACTOR
-    alarm.expect_alert(team, since, rf'node/{host}\b', reason)
+    alarm.expect_alert(team, since, rf"node/{host}\b", reason)
     if automatic:
         replicas.wait_for_failover(team, host, automatic, AUTOMATIC_FAILOVER_SECONDS)
 
@@ -96,11 +101,11 @@ def has_all_data(team, host, claims):
 
 def end_outage(team):
     """Lets the outage of a host that stays off end with the next recovery, because its volumes have moved."""
-    outage, _ = team.notes['absence']
+    outage, _ = team.notes["absence"]
     outage.is_lasting = False
 
 
 def end_absence(team):
     """Lets the periods of a host that was off end with the next recovery."""
-    for period in team.notes.pop('absence'):
+    for period in team.notes.pop("absence"):
         period.is_lasting = False

@@ -1,4 +1,5 @@
 """Makes the lines of a script from a seed: first the hosts and the project, then one step after the other."""
+
 import itertools
 import random as randomness
 
@@ -25,31 +26,42 @@ class Coverage:
 
     def combinations(self):
         """Returns all pairs of a circumstance and a variant so far."""
-        return {tuple(row.split('\t')) for row in self.path.read_text().splitlines()}
+        return {tuple(row.split("\t")) for row in self.path.read_text().splitlines()}
 
     def pairs(self):
         """Returns the pairs of steps that have run in that order."""
-        return {(first.split()[1], second) for first, second in self.combinations()
-                if first.startswith(('after ', 'beside ')) and second in catalog.STEPS}
+        return {
+            (first.split()[1], second)
+            for first, second in self.combinations()
+            if first.startswith(("after ", "beside ")) and second in catalog.STEPS
+        }
 
     def add(self, circumstances, line):
         """Records that a line runs."""
-        with open(self.path, 'a') as file:
-            file.writelines(f'{first}\t{second}\n' for first in circumstances for second in variants(line))
+        with open(self.path, "a") as file:
+            file.writelines(
+                f"{first}\t{second}\n" for first in circumstances for second in variants(line)
+            )
 
 
 def variants(line):
     """Returns the name of a step, and that name with each of its arguments that is no number."""
     values = {key: line.aliases.get(key, [value]) for key, value in line.arguments.items()}
     # The letter of a host says nothing about it, and a host that has not joined has no role.
-    words = [f'{key}={value}' for key in values for value in filter(None, values[key])
-             if len(value) > 1 and not value.isdigit()]
-    return [line.name, *(f'{line.name} {word}' for word in words)]
+    words = [
+        f"{key}={value}"
+        for key in values
+        for value in filter(None, values[key])
+        if len(value) > 1 and not value.isdigit()
+    ]
+    return [line.name, *(f"{line.name} {word}" for word in words)]
 
 
 def novelty(line, circumstances, covered):
     """Returns in how many of the circumstances the least covered variant of a line has never run."""
-    return max(sum((first, second) not in covered for first in circumstances) for second in variants(line))
+    return max(
+        sum((first, second) not in covered for first in circumstances) for second in variants(line)
+    )
 
 
 class Generator:
@@ -72,7 +84,7 @@ class Generator:
         while True:
             hosts = self.hosts()
             lines = [*hosts, self.project(hosts), self.backups()]
-            if not any(self.is_avoided(lines[:end + 1]) for end in range(len(lines))):
+            if not any(self.is_avoided(lines[: end + 1]) for end in range(len(lines))):
                 self.lines = lines
                 return list(lines)
 
@@ -81,17 +93,29 @@ class Generator:
         choice = self.random.choice
         count = choice([1, 3, 3, 4])
         servers = choice([1, 3]) if count > 1 else 1
-        networks = [choice(['public', 'cloud']), choice(['public', 'cloud', 'a']),
-                    choice(['public', 'home', 'symmetric']), choice(['home', 'symmetric'])]
+        networks = [
+            choice(["public", "cloud"]),
+            choice(["public", "cloud", "a"]),
+            choice(["public", "home", "symmetric"]),
+            choice(["home", "symmetric"]),
+        ]
         if self.random.random() < 0.25:
-            networks = ['public', 'a', 'a', 'a']
+            networks = ["public", "a", "a", "a"]
         # The large database needs up to 500 MiB with its page cache, the other pods 150, and 100 stay free.
-        memory = choice(['800', '800', '1024'])
+        memory = choice(["800", "800", "1024"])
 
         def host(index):
-            software = choice(list(OTHER_SOFTWARE)) if self.random.random() < 0.2 else 'none'
-            return Line('host', {'name': 'abcd'[index], 'network': networks[index], 'software': software,
-                                 'role': 'server' if index < servers else 'node', 'memory': memory})
+            software = choice(list(OTHER_SOFTWARE)) if self.random.random() < 0.2 else "none"
+            return Line(
+                "host",
+                {
+                    "name": "abcd"[index],
+                    "network": networks[index],
+                    "software": software,
+                    "role": "server" if index < servers else "node",
+                    "memory": memory,
+                },
+            )
 
         return [host(index) for index in range(count)]
 
@@ -99,19 +123,30 @@ class Generator:
         """Returns the shape of the project. Manifests say explicitly what is not kept, so theirs have only claims."""
         choice = self.random.choice
         # Each release of manifests is observed for a minute.
-        shape = {'format': 'manifests' if self.random.random() < 0.15 else 'compose',
-                 'order': choice(['start-first', 'default']), 'size': choice(['small', 'large'])}
-        if shape['format'] == 'compose':
-            shape |= {'database': choice(['volume', 'path']), 'cache': choice(['volume', 'anonymous'])}
+        shape = {
+            "format": "manifests" if self.random.random() < 0.15 else "compose",
+            "order": choice(["start-first", "default"]),
+            "size": choice(["small", "large"]),
+        }
+        if shape["format"] == "compose":
+            shape |= {
+                "database": choice(["volume", "path"]),
+                "cache": choice(["volume", "anonymous"]),
+            }
 
-        servers = sum(host.arguments['role'] == 'server' for host in hosts)
-        shape['replicas'] = choice(['off', 'manual', 'manual', *['automatic'] * (3 if servers >= MIN_SERVERS else 0)])
-        return Line('project', shape)
+        servers = sum(host.arguments["role"] == "server" for host in hosts)
+        shape["replicas"] = choice(
+            ["off", "manual", "manual", *["automatic"] * (3 if servers >= MIN_SERVERS else 0)]
+        )
+        return Line("project", shape)
 
     def backups(self):
         """Returns whether there is a backup each minute, and whether `enable` or flags have the settings."""
         choice = self.random.choice
-        return Line('backups', {'schedule': choice(['yes', 'no']), 'settings': choice(['enable', 'enable', 'flags'])})
+        return Line(
+            "backups",
+            {"schedule": choice(["yes", "no"]), "settings": choice(["enable", "enable", "flags"])},
+        )
 
     def next_step(self, team):
         """Returns the next step that begins alone, or None at the end."""
@@ -126,7 +161,7 @@ class Generator:
     def overlapping_step(self, team, running):
         """Returns a step that can begin beside a running one, or None."""
         # No arguments can be chosen during such a step: the cluster may have no hosts.
-        if 'everything' in catalog.STEPS[running.name].excludes:
+        if "everything" in catalog.STEPS[running.name].excludes:
             return None
         return self.choose(team, running)
 
@@ -147,29 +182,40 @@ class Generator:
 
     def candidates(self, team, running):
         """Yields drawn steps that can begin, and are not avoided."""
+
         def weight(step):
             is_related = running and step.who == catalog.STEPS[running.name].who
             # What an earlier step has left running has met no fault yet.
-            is_related = is_related or (team.invariants and 'hosts' in step.excludes)
+            is_related = is_related or (team.invariants and "hosts" in step.excludes)
             return step.weight * (RELATED_FACTOR if is_related else 1)
 
         steps = list(catalog.STEPS.values())
         for step in self.random.choices(steps, list(map(weight, steps)), k=ATTEMPTS):
             line = Line(step.name, step.choose(team, self.random), self.delay if running else None)
-            line.aliases['name'] = [f'@{step.who}']
+            line.aliases["name"] = [f"@{step.who}"]
             # Another run may place the pods elsewhere, so the script names a host by what it has.
-            if host := line.arguments.get('host'):
-                line.aliases['host'] = team.cluster.describe(host)
-                line.arguments['host'] = line.aliases['host'][0]
+            if host := line.arguments.get("host"):
+                line.aliases["host"] = team.cluster.describe(host)
+                line.arguments["host"] = line.aliases["host"][0]
             if catalog.can_begin(team, line, running) and not self.is_avoided([*self.lines, line]):
                 yield line
 
     def circumstances(self, team, running):
         """Returns what a step can be combined with: the project, the hosts, what runs on, and the previous step."""
-        setup = [variant for line in self.lines if line.name in ('project', 'backups') for variant in variants(line)]
-        hosts = [f'{len(team.cluster.members(role))} {role}s' for role in ('server', 'node')]
+        setup = [
+            variant
+            for line in self.lines
+            if line.name in ("project", "backups")
+            for variant in variants(line)
+        ]
+        hosts = [f"{len(team.cluster.members(role))} {role}s" for role in ("server", "node")]
         previous = [line.name for line in self.lines[-1:] if line.name in catalog.STEPS]
-        return [*setup, *hosts, *team.invariants, *(f'{"beside" if running else "after"} {name}' for name in previous)]
+        return [
+            *setup,
+            *hosts,
+            *team.invariants,
+            *(f"{'beside' if running else 'after'} {name}" for name in previous),
+        ]
 
 
 class Replay:
@@ -203,5 +249,5 @@ class Replay:
 
     def skip(self, team, line):
         """Records a step that is left out."""
-        team.history.log(f'left out, because it cannot begin: {line}')
+        team.history.log(f"left out, because it cannot begin: {line}")
         self.skipped.append(line)

@@ -1,12 +1,13 @@
 """What has happened in a run: the timeline, the harm that was announced or caused on purpose, and broken promises."""
+
 import math
 import os
 import threading
 import time
 from dataclasses import dataclass
 
-PROMISES = ('Data', 'Uptime', 'Result', 'Alarm', 'Advice', 'Access', 'Growth')
-TIMEOUT_FACTOR = int(os.environ.get('ORLOP_TIMEOUT_FACTOR', '1'))
+PROMISES = ("Data", "Uptime", "Result", "Alarm", "Advice", "Access", "Growth")
+TIMEOUT_FACTOR = int(os.environ.get("ORLOP_TIMEOUT_FACTOR", "1"))
 START = time.monotonic()
 
 
@@ -80,13 +81,13 @@ class History:
         self.problems = []
         self.failures = []
         # The lines of the steps since the last check.
-        self.steps = 'the setup'
+        self.steps = "the setup"
         self.on_event = on_event
         self.lock = threading.Lock()
 
     def log(self, text):
         """Adds an event to the timeline."""
-        event = f'{now():7.1f}  ' + text.rstrip().replace('\n', '\n' + ' ' * 11)
+        event = f"{now():7.1f}  " + text.rstrip().replace("\n", "\n" + " " * 11)
         with self.lock:
             self.events.append(event)
             self.on_event(event)
@@ -97,7 +98,7 @@ class History:
         failure = Failure(promise, text)
         if failure not in self.failures:
             self.failures.append(failure)
-            self.log(f'BROKEN {promise}: {text}')
+            self.log(f"BROKEN {promise}: {text}")
 
     def end(self, promise, text):
         """Records a broken promise after which further steps would prove nothing, and raises `Ended`."""
@@ -106,12 +107,17 @@ class History:
 
     def allow_outage(self, clients, reason, seconds=math.inf, longest=math.inf):
         """Lets the requests of these clients fail from now on."""
-        outage = Outage(reason, now(), now() + seconds * TIMEOUT_FACTOR, clients=frozenset(clients),
-                        longest=longest * TIMEOUT_FACTOR)
+        outage = Outage(
+            reason,
+            now(),
+            now() + seconds * TIMEOUT_FACTOR,
+            clients=frozenset(clients),
+            longest=longest * TIMEOUT_FACTOR,
+        )
         self.outages.append(outage)
         if clients:
-            limit = f' for {min(seconds, longest)} s' if min(seconds, longest) < math.inf else ''
-            self.log(f'requests for {", ".join(sorted(clients))} may fail{limit}: {reason}')
+            limit = f" for {min(seconds, longest)} s" if min(seconds, longest) < math.inf else ""
+            self.log(f"requests for {', '.join(sorted(clients))} may fail{limit}: {reason}")
             self.add_problem(reason)
         return outage
 
@@ -120,7 +126,11 @@ class History:
         for client in sorted(clients):
             since = times[client] if times else -math.inf
             self.losses.append(Loss(client, since, reason, until))
-            self.log(f'{client} may be lost' + (f' since {since:.1f}' if since > 0 else '') + f': {reason}')
+            self.log(
+                f"{client} may be lost"
+                + (f" since {since:.1f}" if since > 0 else "")
+                + f": {reason}"
+            )
 
     def lift_limits(self):
         """Lets the open outages last until the recovery, because another step may have held up their commands."""

@@ -1,10 +1,11 @@
 """Scripts: the text that describes a run, and the patterns that select some of its lines."""
+
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Optional
 
 # Lines that describe what exists before the first step.
-SETUP = ('host', 'project', 'backups', 'bug')
+SETUP = ("host", "project", "backups", "bug")
 
 
 @dataclass
@@ -22,26 +23,29 @@ class Line:
         """Raises ValueError if the text has another form."""
         words = text.split()
         delay = None
-        if words[0] == '&':
-            delay = int(words[1].removesuffix('s'))
+        if words[0] == "&":
+            delay = int(words[1].removesuffix("s"))
             words = words[2:]
 
-        if not words or not all('=' in word for word in words[1:]):
-            raise ValueError(f'expected NAME KEY=VALUE..., but got `{text}`')
-        return cls(words[0], dict(word.split('=', 1) for word in words[1:]), delay)
+        if not words or not all("=" in word for word in words[1:]):
+            raise ValueError(f"expected NAME KEY=VALUE..., but got `{text}`")
+        return cls(words[0], dict(word.split("=", 1) for word in words[1:]), delay)
 
     def __str__(self):
-        prefix = [] if self.delay is None else ['&', f'{self.delay}s']
-        return ' '.join([*prefix, self.name, *(f'{key}={value}' for key, value in self.arguments.items())])
+        prefix = [] if self.delay is None else ["&", f"{self.delay}s"]
+        return " ".join(
+            [*prefix, self.name, *(f"{key}={value}" for key, value in self.arguments.items())]
+        )
 
     def matches(self, pattern):
         """Returns whether this line has the name and the values of `pattern`, in which `|` separates alternatives."""
+
         def has(key, values):
             own = {self.arguments.get(key), *self.aliases.get(key, ())}
-            return not own.isdisjoint(values.split('|'))
+            return not own.isdisjoint(values.split("|"))
 
-        names = {'*', self.name, *self.aliases.get('name', ())}
-        has_name = not names.isdisjoint(pattern.name.split('|'))
+        names = {"*", self.name, *self.aliases.get("name", ())}
+        has_name = not names.isdisjoint(pattern.name.split("|"))
         return has_name and all(has(key, values) for key, values in pattern.arguments.items())
 
 
@@ -57,10 +61,10 @@ class Script:
         """Raises ValueError for a line that has no known form."""
         script = cls()
         for row in map(str.strip, text.splitlines()):
-            if not row or row.startswith('#'):
+            if not row or row.startswith("#"):
                 continue
-            first, _, rest = row.partition(' ')
-            if first.endswith(':'):
+            first, _, rest = row.partition(" ")
+            if first.endswith(":"):
                 script.headers.setdefault(first[:-1], []).append(rest.strip())
             else:
                 script.lines.append(Line.parse(row))
@@ -72,8 +76,8 @@ class Script:
         return cls.parse(Path(path).read_text())
 
     def __str__(self):
-        headers = [f'{key}: {text}' for key, texts in self.headers.items() for text in texts]
-        return '\n'.join([*headers, *map(str, self.lines)]) + '\n'
+        headers = [f"{key}: {text}" for key, texts in self.headers.items() for text in texts]
+        return "\n".join([*headers, *map(str, self.lines)]) + "\n"
 
     def setup(self, name):
         """Returns the arguments of each line with this name."""
@@ -88,9 +92,9 @@ class Pattern:
     """`A -> B`: the line B, at any time after A. `A & B`: both at once, in either order. Only the end can have `&`."""
 
     def __init__(self, text):
-        *earlier, last = text.split(' -> ')
+        *earlier, last = text.split(" -> ")
         self.earlier = [Line.parse(part) for part in earlier]
-        self.last = [Line.parse(part) for part in last.split(' & ')]
+        self.last = [Line.parse(part) for part in last.split(" & ")]
 
     def lines(self):
         """Returns all lines of the pattern."""

@@ -1,4 +1,5 @@
 """The team: all that a step can use, and the way in which people run commands."""
+
 import contextlib
 import json
 import math
@@ -13,12 +14,12 @@ from network import Network
 from project import HAS_DATA_OF, NEEDED_BY, Project
 from provider import SPARE, Provider
 
-KUBECONFIG = '/var/lib/kubeconfig'
+KUBECONFIG = "/var/lib/kubeconfig"
 # No command of this test has a reason to take longer.
 COMMAND_SECONDS = 240
 # Time for a cluster whose hosts are back to serve all clients, and to take pods.
 RECOVERY_SECONDS = 120
-BUGS = Path(__file__).resolve().parent / 'bugs'
+BUGS = Path(__file__).resolve().parent / "bugs"
 
 
 class Team:
@@ -29,18 +30,21 @@ class Team:
         self.history = history
         self.folder = folder
         self.orlop = tools.orlop
-        self.bugs = [bug['name'] for bug in script.setup('bug')]
-        backups, = script.setup('backups') or [{}]
-        self.has_schedule = backups.get('schedule') == 'yes'
-        self.begins_with_enable = backups.get('settings') == 'enable'
+        self.bugs = [bug["name"] for bug in script.setup("bug")]
+        (backups,) = script.setup("backups") or [{}]
+        self.has_schedule = backups.get("schedule") == "yes"
+        self.begins_with_enable = backups.get("settings") == "enable"
         self.has_backup_flags = self.has_schedule and not self.begins_with_enable
 
-        hosts = [Host(**{**arguments, 'role': None}) for arguments in script.setup('host')]
-        hosts += [Host(SPARE, hosts[0].name), *(Host(name, network) for name, network in UNUSED_HOSTS.items())]
-        self.network = Network(folder / 'lab', sites(hosts))
-        self.network.enter('visitor')
+        hosts = [Host(**{**arguments, "role": None}) for arguments in script.setup("host")]
+        hosts += [
+            Host(SPARE, hosts[0].name),
+            *(Host(name, network) for name, network in UNUSED_HOSTS.items()),
+        ]
+        self.network = Network(folder / "lab", sites(hosts))
+        self.network.enter("visitor")
         # Large files are in the directory of the lab, which is removed also if the test is killed.
-        self.scratch = folder / 'lab/team'
+        self.scratch = folder / "lab/team"
         self.provider = Provider(self.network, history, folder, tools)
         self.cluster = Cluster(self.network, self.provider, hosts)
         self.clients = Clients(self.provider, history)
@@ -48,11 +52,11 @@ class Team:
         self.laptop = LAPTOPS[0]
         self.backup_key = os.urandom(32).hex()
         for laptop in LAPTOPS:
-            self.network.write(laptop, BACKUP_KEY, self.backup_key, '600')
+            self.network.write(laptop, BACKUP_KEY, self.backup_key, "600")
         self.install_client(tools.orlop)
 
         # The last commit, and the releases that have succeeded one after the other, as far as they are known.
-        self.project = Project(**script.setup('project')[0])
+        self.project = Project(**script.setup("project")[0])
         self.releases = []
         self.project_lock = threading.Lock()
         self.backups = []
@@ -61,7 +65,7 @@ class Team:
         # The files that the last restore in place has replaced.
         self.kept = None
         # Whether volumes can have replicas. A claim that has left the project keeps its own.
-        self.has_had_replicas = self.project.replicas != 'off'
+        self.has_had_replicas = self.project.replicas != "off"
         # By claim: its replica in the last `orlop status`, the time until which that has all writes, and the former
         # primary that has yet to report its kept file.
         self.replicas = {}
@@ -88,14 +92,20 @@ class Team:
         """Makes a binary the `orlop` of the laptops. A deliberate bug is a script in its place."""
         self.orlop = orlop
         for laptop in LAPTOPS:
-            self.network.must(laptop, f'ln -sf {BUGS / self.bugs[0] if self.bugs else orlop} /usr/local/bin/orlop')
+            self.network.must(
+                laptop, f"ln -sf {BUGS / self.bugs[0] if self.bugs else orlop} /usr/local/bin/orlop"
+            )
 
     # === commands ===
 
-    def start(self, command, folder='/var/lib', stdin=''):
+    def start(self, command, folder="/var/lib", stdin=""):
         """Starts a shell command on the laptop."""
-        self.history.log(f'$ {command}')
-        variables = [f'KUBECONFIG={KUBECONFIG}', f'SSL_CERT_FILE={self.provider.trusted}', f'REAL_ORLOP={self.orlop}']
+        self.history.log(f"$ {command}")
+        variables = [
+            f"KUBECONFIG={KUBECONFIG}",
+            f"SSL_CERT_FILE={self.provider.trusted}",
+            f"REAL_ORLOP={self.orlop}",
+        ]
         return self.network.start(self.laptop, command, folder, stdin, variables)
 
     def finish(self, process, seconds=COMMAND_SECONDS):
@@ -103,9 +113,13 @@ class Team:
         result = process.wait(seconds)
         self.results.append(result)
         if result.status != 0 or now() - process.started > 5:
-            self.history.log(str(result) if result.status != 0 else f'`{result.command}` exits with 0')
-        with open(self.folder / 'commands.log', 'a') as log:
-            log.write(f'=== {process.started:.1f} to {now():.1f}: {result.command}: {result.status}\n{result.output}\n')
+            self.history.log(
+                str(result) if result.status != 0 else f"`{result.command}` exits with 0"
+            )
+        with open(self.folder / "commands.log", "a") as log:
+            log.write(
+                f"=== {process.started:.1f} to {now():.1f}: {result.command}: {result.status}\n{result.output}\n"
+            )
         return result
 
     def attempt(self, command, seconds=COMMAND_SECONDS, **options):
@@ -122,7 +136,9 @@ class Team:
             self.wait_until_alone()
             result = action()
         if result.status != 0:
-            (self.history.end if is_fatal else self.history.fail)('Result', f'nothing is in its way, but {result}')
+            (self.history.end if is_fatal else self.history.fail)(
+                "Result", f"nothing is in its way, but {result}"
+            )
         return result
 
     def run(self, command, is_fatal=True, **options):
@@ -131,7 +147,7 @@ class Team:
 
     def ssh(self, host):
         """Returns the command that logs in to a host."""
-        return f'ssh -o ConnectTimeout=10 root@{self.network.public[host]}'
+        return f"ssh -o ConnectTimeout=10 root@{self.network.public[host]}"
 
     # === plans ===
 
@@ -141,29 +157,37 @@ class Team:
         `projects` have the names that the plan may use. With the `times` of a backup, only later writes are meant.
         No interruption may last for more than `longest` seconds.
         """
-        result = self.attempt(f'{command} --dry-run -o json', **options)
+        result = self.attempt(f"{command} --dry-run -o json", **options)
         if result.status != 0:
             return result
 
         plan = json.loads(result.stdout)
-        for entry in plan['interruptions']:
+        for entry in plan["interruptions"]:
             clients = self.clients_of(entry, NEEDED_BY, projects)
-            self.history.allow_outage(clients, f'the plan says of {entry["name"]}: {entry["reason"]}', longest=longest)
-        for entry in plan['dataLoss']:
-            reason = f'the plan says of {entry["name"]}: {entry["reason"]}'
+            self.history.allow_outage(
+                clients, f"the plan says of {entry['name']}: {entry['reason']}", longest=longest
+            )
+        for entry in plan["dataLoss"]:
+            reason = f"the plan says of {entry['name']}: {entry['reason']}"
             self.history.allow_loss(self.clients_of(entry, HAS_DATA_OF, projects), reason, times)
         return result
 
     def clients_of(self, entry, table, projects):
         """Returns the clients that `table` has for the workload or the claim in an entry of a plan."""
+
         def is_meant(service):
-            names = [name for it in (*projects, self.project) for name in (it.name(service), it.claims().get(service))]
-            return entry['name'] in names
+            names = [
+                name
+                for it in (*projects, self.project)
+                for name in (it.name(service), it.claims().get(service))
+            ]
+            return entry["name"] in names
 
         return {client for service in filter(is_meant, table) for client in table[service]}
 
     def run_with_plan(self, command, **options):
         """Reads the plan of a command and runs it. Both must succeed."""
+
         def action():
             plan = self.read_plan(command, **options)
             return self.attempt(command) if plan.status == 0 else plan
@@ -210,8 +234,12 @@ class Team:
         """Returns whether the servers have a quorum, and releases do not have to wait for a host that is down."""
         cluster = self.cluster
         # The worker of the manifests is stopped before it is replaced, and a new image needs two nodes.
-        waits = any(cluster.services_with_data(name, self.project) or name in cluster.placement['worker']
-                    or len(cluster.running()) < 2 for name in cluster.down())
+        waits = any(
+            cluster.services_with_data(name, self.project)
+            or name in cluster.placement["worker"]
+            or len(cluster.running()) < 2
+            for name in cluster.down()
+        )
         return cluster.has_quorum() and not waits and not self.history.lasting_outages()
 
     def is_complete(self):

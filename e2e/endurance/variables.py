@@ -1,4 +1,5 @@
 """How the team changes the variables that the cluster has for its App."""
+
 import re
 from dataclasses import replace
 
@@ -9,16 +10,20 @@ from project import NAME, NEEDED_BY
 
 def can_change(team, **_):
     """The precondition of these steps: a Compose project runs as it was committed."""
-    return team.can_work() and team.project.format == 'compose' and team.releases[-1:] == [team.project]
+    return (
+        team.can_work()
+        and team.project.format == "compose"
+        and team.releases[-1:] == [team.project]
+    )
 
 
 def attempt(team, arguments):
     """Runs `orlop env`, and returns its result. It has no dry run, so the plan that it prints excuses failed requests."""
     began = now()
-    result = team.attempt(f'orlop env -p {NAME} {arguments}')
-    for name, reason in re.findall(r'interruption of \w+/([^\s:]+)[^:]*: (.*)', result.output):
-        clients = team.clients_of({'name': name}, NEEDED_BY, [])
-        team.history.allow_outage(clients, f'the plan says of {name}: {reason}').start = began
+    result = team.attempt(f"orlop env -p {NAME} {arguments}")
+    for name, reason in re.findall(r"interruption of \w+/([^\s:]+)[^:]*: (.*)", result.output):
+        clients = team.clients_of({"name": name}, NEEDED_BY, [])
+        team.history.allow_outage(clients, f"the plan says of {name}: {reason}").start = began
         team.history.add_problem(reason).start = began
 
     # The revision before the present one is no longer a commit.
@@ -29,7 +34,7 @@ def attempt(team, arguments):
 def change(team, arguments, greeting):
     """Runs an `orlop env` that must succeed, after which the site must have a greeting."""
     result = team.insist(lambda: attempt(team, arguments))
-    team.run(f'orlop rollout status app/{NAME} -n {NAME}')
+    team.run(f"orlop rollout status app/{NAME} -n {NAME}")
     check_greeting(team, greeting, result)
 
 
@@ -40,7 +45,9 @@ def check_greeting(team, greeting, result):
 
 def check_names(team, expected, result):
     """Checks which variables the cluster has after a command."""
-    rows = team.run(f'orlop env -p {NAME} list').stdout.splitlines()[1:]
+    rows = team.run(f"orlop env -p {NAME} list").stdout.splitlines()[1:]
     names = [row.split()[0] for row in rows]
     if names != expected:
-        team.history.fail('Result', f'the cluster has the variables {names} instead of {expected}, after {result}')
+        team.history.fail(
+            "Result", f"the cluster has the variables {names} instead of {expected}, after {result}"
+        )

@@ -1,4 +1,5 @@
 """Records which functions of an x86-64 executable run, with a breakpoint at each that is removed when it is hit."""
+
 import ctypes, os, signal, struct, subprocess, sys
 
 PTRACE_PEEKUSER, PTRACE_POKEUSER, PTRACE_CONT, PTRACE_SEIZE, PTRACE_LISTEN = 3, 6, 7, 0x4206, 0x4208
@@ -7,7 +8,7 @@ EVENT_EXEC, EVENT_STOP = 4, 128
 OPTIONS = 0x2 | 0x4 | 0x8 | 0x10 | 0x100000
 # Offset of the instruction pointer in `struct user`.
 RIP = 16 * 8
-INT3 = 0xcc
+INT3 = 0xCC
 WAIT_ALL = 0x40000000
 AT_ENTRY = 9
 
@@ -21,19 +22,29 @@ class Executable:
 
     def __init__(self, path):
         self.size = os.path.getsize(path)
-        headers = subprocess.check_output(['objdump', '--section-headers', path], text=True).splitlines()
+        headers = subprocess.check_output(
+            ["objdump", "--section-headers", path], text=True
+        ).splitlines()
         # Length, address and offset of `.text.used`, if it exists, and of `.text`.
-        sections = [[int(line.split()[column], 16) for column in (2, 3, 5)] for line in headers if ' .text' in line]
+        sections = [
+            [int(line.split()[column], 16) for column in (2, 3, 5)]
+            for line in headers
+            if " .text" in line
+        ]
         _, self.start, offset = sections[0]
         end = sections[-1][1] + sections[-1][0]
-        with open(path, 'rb') as file:
-            self.entry, = struct.unpack('<24xQ', file.read(32))
+        with open(path, "rb") as file:
+            (self.entry,) = struct.unpack("<24xQ", file.read(32))
             file.seek(offset)
             self.text = file.read(end - self.start)
 
         # Labels in assembly code have no size.
-        symbols = map(str.split, subprocess.check_output(['nm', '--print-size', path], text=True).splitlines())
-        addresses = (int(words[0], 16) for words in symbols if len(words) == 4 and words[2] in 'tTW')
+        symbols = map(
+            str.split, subprocess.check_output(["nm", "--print-size", path], text=True).splitlines()
+        )
+        addresses = (
+            int(words[0], 16) for words in symbols if len(words) == 4 and words[2] in "tTW"
+        )
         self.functions = {address for address in addresses if self.start <= address < end}
 
 
@@ -46,9 +57,11 @@ def trace(executable, command, is_traced):
     for address in executable.functions:
         text[address - executable.start] = INT3
 
-    child = subprocess.Popen(['sh', '-c', 'read -r _; exec "$@"', 'sh', *command], stdin=subprocess.PIPE)
+    child = subprocess.Popen(
+        ["sh", "-c", 'read -r _; exec "$@"', "sh", *command], stdin=subprocess.PIPE
+    )
     if libc.ptrace(PTRACE_SEIZE, child.pid, 0, OPTIONS):
-        sys.exit('cannot trace a process; run this as root')
+        sys.exit("cannot trace a process; run this as root")
     child.stdin.close()
 
     hit = set()
@@ -57,7 +70,7 @@ def trace(executable, command, is_traced):
         if not os.WIFSTOPPED(status):
             if pid != child.pid:
                 continue
-            return hit if status == 0 else sys.exit(f'{command[0]} has failed')
+            return hit if status == 0 else sys.exit(f"{command[0]} has failed")
 
         event = status >> 16
         number = os.WSTOPSIG(status)
@@ -71,7 +84,7 @@ def trace(executable, command, is_traced):
                     hit.add(address)
                     offset = address - executable.start
                     text[offset] = executable.text[offset]
-                    write(pid, position, text[offset:offset + 1])
+                    write(pid, position, text[offset : offset + 1])
                     libc.ptrace(PTRACE_POKEUSER, pid, RIP, position)
                     number = 0
         except (FileNotFoundError, ProcessLookupError, KeyError):
@@ -83,16 +96,18 @@ def trace(executable, command, is_traced):
 
 
 def runs(pid, executable, is_traced):
-    with open(f'/proc/{pid}/cmdline', errors='replace') as file:
-        return os.path.getsize(f'/proc/{pid}/exe') == executable.size and is_traced(file.read().split('\0')[1:])
+    with open(f"/proc/{pid}/cmdline", errors="replace") as file:
+        return os.path.getsize(f"/proc/{pid}/exe") == executable.size and is_traced(
+            file.read().split("\0")[1:]
+        )
 
 
 def base(pid, executable):
     """Returns the address at which a process has loaded the executable."""
-    with open(f'/proc/{pid}/auxv', 'rb') as file:
-        return dict(struct.iter_unpack('<QQ', file.read()))[AT_ENTRY] - executable.entry
+    with open(f"/proc/{pid}/auxv", "rb") as file:
+        return dict(struct.iter_unpack("<QQ", file.read()))[AT_ENTRY] - executable.entry
 
 
 def write(pid, position, data):
-    with open(f'/proc/{pid}/mem', 'r+b', buffering=0) as memory:
+    with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
         os.pwrite(memory.fileno(), data, position)

@@ -1,18 +1,27 @@
 """Selects patterns of a linker script that match the sections which ran, and few others."""
+
 import collections, itertools, os, re
 
 # Bytes of unused code that are accepted to save one character of the script.
 BYTES_PER_CHARACTER = 10
 
-Section = collections.namedtuple('Section', 'address size crate name')
+Section = collections.namedtuple("Section", "address size crate name")
 
 
 def read_map(path):
     """Returns the sections with code from libraries in a link map of lld. Their names lack the symbols' hashes."""
-    row = re.compile(r' *(\w+) +\w+ +(\w+) +\d+ +\S*/lib(\w+)-\w+\.rlib\(.*\):\((\.text\S*)\)$')
+    row = re.compile(r" *(\w+) +\w+ +(\w+) +\d+ +\S*/lib(\w+)-\w+\.rlib\(.*\):\((\.text\S*)\)$")
     with open(path) as file:
-        return [Section(int(found[1], 16), int(found[2], 16), found[3], re.sub(r'(?<=17h)\w{16}E.*', '', found[4]))
-                for found in map(row.match, file) if found]
+        return [
+            Section(
+                int(found[1], 16),
+                int(found[2], 16),
+                found[3],
+                re.sub(r"(?<=17h)\w{16}E.*", "", found[4]),
+            )
+            for found in map(row.match, file)
+            if found
+        ]
 
 
 def select(sizes):
@@ -27,7 +36,10 @@ def select(sizes):
     if sizes[0][0] == common:
         return whole
 
-    parts = [select(list(part)) for _, part in itertools.groupby(sizes, lambda size: size[0][len(common)])]
+    parts = [
+        select(list(part))
+        for _, part in itertools.groupby(sizes, lambda size: size[0][len(common)])
+    ]
     split = [prefix for prefixes, _ in parts for prefix in prefixes], sum(cost for _, cost in parts)
     return min(whole, split, key=lambda choice: choice[1])
 
@@ -47,7 +59,7 @@ def place(sections, used):
         prefixes, _ = select(sorted((name, *pair) for name, pair in sizes.items()))
 
         if prefixes:
-            statements += [f'*/lib{crate}-*.rlib:*(', *(f' {prefix}*' for prefix in prefixes), ')']
+            statements += [f"*/lib{crate}-*.rlib:*(", *(f" {prefix}*" for prefix in prefixes), ")"]
         prefixes = tuple(prefixes)
         rest += [section for section in members if not section.name.startswith(prefixes)]
     return statements, rest

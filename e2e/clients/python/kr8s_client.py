@@ -5,7 +5,15 @@ import urllib.request
 
 import kr8s
 import kr8s.asyncio
-from kr8s.objects import ConfigMap, CustomResourceDefinition, Deployment, Node, Pod, Service, new_class
+from kr8s.objects import (
+    ConfigMap,
+    CustomResourceDefinition,
+    Deployment,
+    Node,
+    Pod,
+    Service,
+    new_class,
+)
 
 from steps import IMAGE, TIMEOUT_SECONDS, Steps, eventually, retried
 
@@ -18,7 +26,12 @@ def meta(name, **more):
 
 
 def server(name):
-    spec = {"terminationGracePeriodSeconds": 1, "containers": [{"name": "main", "image": IMAGE, "args": ["serve"], "ports": [{"containerPort": 8080}]}]}
+    spec = {
+        "terminationGracePeriodSeconds": 1,
+        "containers": [
+            {"name": "main", "image": IMAGE, "args": ["serve"], "ports": [{"containerPort": 8080}]}
+        ],
+    }
     return {**meta(name, labels={"app": name}), "spec": spec}
 
 
@@ -44,7 +57,10 @@ def objects():
     assert dict(one.data) == {"b": "2"}, one.data
     one.label(color="red")
     one.annotate({"example.com/a": "b"})
-    assert [found.name for found in kr8s.get("configmaps", namespace=NAMESPACE, label_selector={"color": "red"})] == ["one"]
+    assert [
+        found.name
+        for found in kr8s.get("configmaps", namespace=NAMESPACE, label_selector={"color": "red"})
+    ] == ["one"]
     assert one.annotations["example.com/a"] == "b"
     one.delete()
     eventually(lambda: not one.exists())
@@ -66,7 +82,12 @@ def pods():
     failed = pod.exec(["/tool", "warn", "oh", ",", "exit", "3"], check=False)
     assert failed.returncode == 3 and failed.stderr == b"oh\n", failed
     eventually(lambda: any("listens" in line for line in pod.logs()))
-    service = Service({**meta("front"), "spec": {"selector": {"app": "target"}, "ports": [{"port": 80, "targetPort": 8080}]}})
+    service = Service(
+        {
+            **meta("front"),
+            "spec": {"selector": {"app": "target"}, "ports": [{"port": 80, "targetPort": 8080}]},
+        }
+    )
     service.create()
     eventually(lambda: [ready.name for ready in service.ready_pods()] == ["target"])
     # The service gets its endpoints shortly after the pod is ready.
@@ -80,8 +101,14 @@ def pods():
 @steps.step
 def workloads():
     web = Deployment(
-        {**meta("web"), "spec": {"replicas": 1, "selector": {"matchLabels": {"app": "web"}},
-                                 "template": {"metadata": {"labels": {"app": "web"}}, "spec": server("web")["spec"]}}}
+        {
+            **meta("web"),
+            "spec": {
+                "replicas": 1,
+                "selector": {"matchLabels": {"app": "web"}},
+                "template": {"metadata": {"labels": {"app": "web"}}, "spec": server("web")["spec"]},
+            },
+        }
     )
     web.create()
     web.wait("condition=Available", timeout=TIMEOUT_SECONDS)
@@ -101,14 +128,45 @@ def workloads():
 def custom_resources():
     schema = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
     crd = CustomResourceDefinition(
-        {"metadata": {"name": "wheels.kr8s.example.com"},
-         "spec": {"group": "kr8s.example.com", "scope": "Namespaced", "names": {"plural": "wheels", "singular": "wheel", "kind": "Wheel", "shortNames": ["wh"]},
-                  "versions": [{"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema},
-                                "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}}}]}}
+        {
+            "metadata": {"name": "wheels.kr8s.example.com"},
+            "spec": {
+                "group": "kr8s.example.com",
+                "scope": "Namespaced",
+                "names": {
+                    "plural": "wheels",
+                    "singular": "wheel",
+                    "kind": "Wheel",
+                    "shortNames": ["wh"],
+                },
+                "versions": [
+                    {
+                        "name": "v1",
+                        "served": True,
+                        "storage": True,
+                        "schema": {"openAPIV3Schema": schema},
+                        "subresources": {
+                            "status": {},
+                            "scale": {
+                                "specReplicasPath": ".spec.size",
+                                "statusReplicasPath": ".status.size",
+                            },
+                        },
+                    }
+                ],
+            },
+        }
     )
     crd.create()
     crd.wait("condition=Established", timeout=TIMEOUT_SECONDS)
-    Wheel = new_class(kind="Wheel", version="kr8s.example.com/v1", namespaced=True, plural="wheels", scalable=True, scalable_spec="size")
+    Wheel = new_class(
+        kind="Wheel",
+        version="kr8s.example.com/v1",
+        namespaced=True,
+        plural="wheels",
+        scalable=True,
+        scalable_spec="size",
+    )
     wheel = Wheel({**meta("w"), "spec": {"size": 1}})
     wheel.create()
     wheel.scale(3)
@@ -132,7 +190,9 @@ def asynchronous_watch():
 
         async def receive():
             # The watch starts at a revision before the changes, so it receives all of them.
-            async for event, found in api.watch("configmaps", namespace=NAMESPACE, since=before.metadata.resourceVersion):
+            async for event, found in api.watch(
+                "configmaps", namespace=NAMESPACE, since=before.metadata.resourceVersion
+            ):
                 if found.name == "watched":
                     events.append(event)
                 if event == "DELETED":

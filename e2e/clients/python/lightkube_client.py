@@ -44,8 +44,12 @@ def objects():
     assert len(list(kube.list(ConfigMap, chunk_size=2, labels={"page": in_(["1", "2"])}))) == 5
     every = kube.list(ConfigMap)
     assert list(every) and every.resourceVersion
-    assert "one" not in [found.metadata.name for found in kube.list(ConfigMap, labels={"page": not_exists()})]
-    assert [found.metadata.name for found in kube.list(ConfigMap, fields={"metadata.name": "one"})] == ["one"]
+    assert "one" not in [
+        found.metadata.name for found in kube.list(ConfigMap, labels={"page": not_exists()})
+    ]
+    assert [
+        found.metadata.name for found in kube.list(ConfigMap, fields={"metadata.name": "one"})
+    ] == ["one"]
     kube.deletecollection(ConfigMap)
     eventually(lambda: "one" not in [found.metadata.name for found in kube.list(ConfigMap)])
 
@@ -59,7 +63,9 @@ def apply():
         kube.apply(settings("applied", {"a": "2"}), field_manager="another")
         raise AssertionError("no conflict")
     except ApiError as error:
-        assert error.status.code == 409 and 'conflict with "lightkube"' in error.status.message, error.status
+        assert error.status.code == 409 and 'conflict with "lightkube"' in error.status.message, (
+            error.status
+        )
         assert error.status.details.causes[0].field == ".data.a", error.status.details
     kube.apply(settings("applied", {"a": "2"}), field_manager="another", force=True)
     owners = {entry.manager for entry in kube.get(ConfigMap, "applied").metadata.managedFields}
@@ -69,11 +75,18 @@ def apply():
 @steps.step
 def workloads():
     labels = {"app": "web"}
-    spec = PodSpec(containers=[Container(name="main", image=IMAGE, args=["serve"])], terminationGracePeriodSeconds=1)
+    spec = PodSpec(
+        containers=[Container(name="main", image=IMAGE, args=["serve"])],
+        terminationGracePeriodSeconds=1,
+    )
     kube.create(
         Deployment(
             metadata=ObjectMeta(name="web", namespace=NAMESPACE),
-            spec=DeploymentSpec(replicas=1, selector=LabelSelector(matchLabels=labels), template=PodTemplateSpec(metadata=ObjectMeta(labels=labels), spec=spec)),
+            spec=DeploymentSpec(
+                replicas=1,
+                selector=LabelSelector(matchLabels=labels),
+                template=PodTemplateSpec(metadata=ObjectMeta(labels=labels), spec=spec),
+            ),
         )
     )
     kube.wait(Deployment, "web", for_conditions=["Available"])
@@ -118,10 +131,14 @@ spec:
         kube.create(Lever(metadata={"name": "b", "namespace": NAMESPACE}, spec={"side": "up"}))
         raise AssertionError("a value that is not in the enum was accepted")
     except ApiError as error:
-        assert error.status.code == 422 and "Unsupported value" in error.status.message, error.status
+        assert error.status.code == 422 and "Unsupported value" in error.status.message, (
+            error.status
+        )
     kube.patch(Lever.Status, "a", {"status": {"held": True}}, patch_type=PatchType.MERGE)
     assert kube.get(Lever, "a").status == {"held": True}
-    kube.apply(Lever(metadata={"name": "a", "namespace": NAMESPACE}, spec={"side": "right"}), force=True)
+    kube.apply(
+        Lever(metadata={"name": "a", "namespace": NAMESPACE}, spec={"side": "right"}), force=True
+    )
     kube.delete(Lever, "a")
     kube.delete(CustomResourceDefinition, "levers.light.example.com")
 
@@ -132,7 +149,9 @@ def asynchronous_watch():
         client = AsyncClient(namespace=NAMESPACE)
         events = []
         await client.create(settings("watched", {}))
-        async for event, found in client.watch(ConfigMap, fields={"metadata.name": "watched"}, server_timeout=TIMEOUT_SECONDS):
+        async for event, found in client.watch(
+            ConfigMap, fields={"metadata.name": "watched"}, server_timeout=TIMEOUT_SECONDS
+        ):
             events.append(event)
             if event == "ADDED":
                 await client.patch(ConfigMap, "watched", {"data": {"a": "b"}})

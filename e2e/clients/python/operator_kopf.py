@@ -26,7 +26,12 @@ def configure(settings, **_):
 @kopf.on.create(*WHERE)
 @kopf.on.resume(*WHERE)
 def create(spec, name, namespace, patch, **_):
-    child = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": f"{name}-child"}, "data": {"color": spec["color"]}}
+    child = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": f"{name}-child"},
+        "data": {"color": spec["color"]},
+    }
     kopf.adopt(child)
     try:
         client.CoreV1Api().create_namespaced_config_map(namespace, child)
@@ -41,13 +46,17 @@ def create(spec, name, namespace, patch, **_):
 def recolor(old, new, name, namespace, body, retry, **_):
     if retry == 0:
         raise kopf.TemporaryError("retry", delay=0.1)
-    client.CoreV1Api().patch_namespaced_config_map(f"{name}-child", namespace, {"data": {"color": new}})
+    client.CoreV1Api().patch_namespaced_config_map(
+        f"{name}-child", namespace, {"data": {"color": new}}
+    )
     kopf.info(body, reason="Recolored", message=f"{old} became {new}")
 
 
 @kopf.on.delete(*WHERE)
 def delete(name, namespace, **_):
-    client.CoreV1Api().create_namespaced_config_map(namespace, {"metadata": {"name": f"{name}-deleted"}})
+    client.CoreV1Api().create_namespaced_config_map(
+        namespace, {"metadata": {"name": f"{name}-deleted"}}
+    )
 
 
 @kopf.timer(*WHERE, interval=0.3)
@@ -78,8 +87,19 @@ def crd(group, version, plural, kind, scope):
     schema = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
     return {
         "metadata": {"name": f"{plural}.{group}"},
-        "spec": {"group": group, "scope": scope, "names": {"plural": plural, "singular": kind.lower(), "kind": kind},
-                 "versions": [{"name": version, "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}]},
+        "spec": {
+            "group": group,
+            "scope": scope,
+            "names": {"plural": plural, "singular": kind.lower(), "kind": kind},
+            "versions": [
+                {
+                    "name": version,
+                    "served": True,
+                    "storage": True,
+                    "schema": {"openAPIV3Schema": schema},
+                }
+            ],
+        },
     }
 
 
@@ -88,7 +108,11 @@ def test():
 
     steps = Steps("kopf")
     namespace = steps.namespace
-    core, custom, extensions = client.CoreV1Api(), client.CustomObjectsApi(), client.ApiextensionsV1Api()
+    core, custom, extensions = (
+        client.CoreV1Api(),
+        client.CustomObjectsApi(),
+        client.ApiextensionsV1Api(),
+    )
     log = tempfile.NamedTemporaryFile("w+", suffix=".log")
     processes = []
     lamps = (GROUP, VERSION, namespace, PLURAL)
@@ -98,14 +122,37 @@ def test():
 
     @steps.step
     def start():
-        for body in [crd("kopf.dev", "v1", "clusterkopfpeerings", "ClusterKopfPeering", "Cluster"),
-                     crd("kopf.dev", "v1", "kopfpeerings", "KopfPeering", "Namespaced"),
-                     crd(GROUP, VERSION, PLURAL, "Lamp", "Namespaced")]:
+        for body in [
+            crd("kopf.dev", "v1", "clusterkopfpeerings", "ClusterKopfPeering", "Cluster"),
+            crd("kopf.dev", "v1", "kopfpeerings", "KopfPeering", "Namespaced"),
+            crd(GROUP, VERSION, PLURAL, "Lamp", "Namespaced"),
+        ]:
             extensions.create_custom_resource_definition(body)
-        peering = {"apiVersion": "kopf.dev/v1", "kind": "KopfPeering", "metadata": {"name": "lamps"}}
+        peering = {
+            "apiVersion": "kopf.dev/v1",
+            "kind": "KopfPeering",
+            "metadata": {"name": "lamps"},
+        }
         custom.create_namespaced_custom_object("kopf.dev", "v1", namespace, "kopfpeerings", peering)
-        custom.create_namespaced_custom_object(*lamps, {"apiVersion": f"{GROUP}/{VERSION}", "kind": "Lamp", "metadata": {"name": "a"}, "spec": {"color": "red"}})
-        command = [sys.executable, "-m", "kopf", "run", __file__, "--namespace", namespace, "--verbose"]
+        custom.create_namespaced_custom_object(
+            *lamps,
+            {
+                "apiVersion": f"{GROUP}/{VERSION}",
+                "kind": "Lamp",
+                "metadata": {"name": "a"},
+                "spec": {"color": "red"},
+            },
+        )
+        command = [
+            sys.executable,
+            "-m",
+            "kopf",
+            "run",
+            __file__,
+            "--namespace",
+            namespace,
+            "--verbose",
+        ]
         processes.append(subprocess.Popen(command, stdout=log, stderr=log))
 
     @steps.step
@@ -114,11 +161,15 @@ def test():
         assert status()["create"] == {"color": "red"}, status()
         child = core.read_namespaced_config_map("a-child", namespace)
         assert child.metadata.owner_references[0].kind == "Lamp" and color() == "red"
-        assert custom.get_namespaced_custom_object(*lamps, "a")["metadata"]["finalizers"] == [f"{GROUP}/finalizer"]
+        assert custom.get_namespaced_custom_object(*lamps, "a")["metadata"]["finalizers"] == [
+            f"{GROUP}/finalizer"
+        ]
 
     @steps.step
     def peered():
-        peers = lambda: custom.get_namespaced_custom_object("kopf.dev", "v1", namespace, "kopfpeerings", "lamps").get("status")
+        peers = lambda: custom.get_namespaced_custom_object(
+            "kopf.dev", "v1", namespace, "kopfpeerings", "lamps"
+        ).get("status")
         eventually(peers)
         assert all(peer["priority"] == 0 for peer in peers().values()), peers()
 
@@ -130,12 +181,20 @@ def test():
     def updated():
         custom.patch_namespaced_custom_object(*lamps, "a", {"spec": {"color": "blue"}})
         eventually(lambda: color() == "blue")
-        events = lambda: [event.reason for event in core.list_namespaced_event(namespace, field_selector="involvedObject.name=a").items]
+        events = lambda: [
+            event.reason
+            for event in core.list_namespaced_event(
+                namespace, field_selector="involvedObject.name=a"
+            ).items
+        ]
         eventually(lambda: "Recolored" in events())
 
     @steps.step
     def indexed():
-        core.create_namespaced_config_map(namespace, {"metadata": {"name": "i", "annotations": {"kopf.example.com/indexed": "yes"}}})
+        core.create_namespaced_config_map(
+            namespace,
+            {"metadata": {"name": "i", "annotations": {"kopf.example.com/indexed": "yes"}}},
+        )
         eventually(lambda: log_contains("indexed i ADDED"))
         core.delete_namespaced_config_map("i", namespace)
         eventually(lambda: log_contains("indexed i DELETED"))
@@ -144,8 +203,16 @@ def test():
     def deleted():
         custom.delete_namespaced_custom_object(*lamps, "a")
         eventually(lambda: not custom.list_namespaced_custom_object(*lamps)["items"])
-        assert core.read_namespaced_config_map("a-deleted", namespace) and log_contains("daemon stopped")
-        eventually(lambda: not core.list_namespaced_config_map(namespace, field_selector="metadata.name=a-child").items)
+        assert core.read_namespaced_config_map("a-deleted", namespace) and log_contains(
+            "daemon stopped"
+        )
+        eventually(
+            lambda: (
+                not core.list_namespaced_config_map(
+                    namespace, field_selector="metadata.name=a-child"
+                ).items
+            )
+        )
 
     @steps.step
     def stop():

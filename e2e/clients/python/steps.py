@@ -35,8 +35,12 @@ def retried(call, timeout=TIMEOUT_SECONDS):
 
 def has_default_objects(core, namespace):
     """Whether controllers have created the objects that pods need: default service account and CA certificate."""
-    accounts = core.list_namespaced_service_account(namespace, field_selector="metadata.name=default")
-    maps = core.list_namespaced_config_map(namespace, field_selector="metadata.name=kube-root-ca.crt")
+    accounts = core.list_namespaced_service_account(
+        namespace, field_selector="metadata.name=default"
+    )
+    maps = core.list_namespaced_config_map(
+        namespace, field_selector="metadata.name=kube-root-ca.crt"
+    )
     return accounts.items and maps.items
 
 

@@ -1,4 +1,5 @@
 """Access: whoever was removed gets no answer, on a new connection or on one that was open."""
+
 import base64
 import http.client
 import re
@@ -21,13 +22,13 @@ class Identity:
         self.team = team
         self.name = name
         self.path = path
-        self.headers = {'Authorization': f'Bearer {token}'} if token else {}
+        self.headers = {"Authorization": f"Bearer {token}"} if token else {}
         # Somebody who should have no access does not care who the server is.
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self.tls.check_hostname = False
         self.tls.verify_mode = ssl.CERT_NONE
         if certificate:
-            with tempfile.NamedTemporaryFile('w') as file:
+            with tempfile.NamedTemporaryFile("w") as file:
                 file.write(certificate)
                 file.flush()
                 self.tls.load_cert_chain(file.name)
@@ -36,14 +37,17 @@ class Identity:
         self.connection = None
         self.is_revoked = False
         if not wait_until(self.works_on_open_connection, 120):
-            team.history.end('Access', f'{name} is given access, but cannot read {path}')
+            team.history.end("Access", f"{name} is given access, but cannot read {path}")
         threading.Thread(target=self.keep_alive, daemon=True).start()
 
     @classmethod
     def of_kubeconfig(cls, team, name, path, kubeconfig):
         """Returns the identity with the client certificate in the text of a kubeconfig."""
-        parts = [re.search(rf'client-{part}-data"?: "?([\w+/=]+)', kubeconfig)[1] for part in ('certificate', 'key')]
-        return cls(team, name, path, certificate=b'\n'.join(map(base64.b64decode, parts)).decode())
+        parts = [
+            re.search(rf'client-{part}-data"?: "?([\w+/=]+)', kubeconfig)[1]
+            for part in ("certificate", "key")
+        ]
+        return cls(team, name, path, certificate=b"\n".join(map(base64.b64decode, parts)).decode())
 
     def connect(self):
         """Returns a connection to the server of the laptop. It is opened by its first request."""
@@ -53,7 +57,7 @@ class Identity:
     def is_answered(self, connection):
         """Returns whether a request for the path succeeds."""
         try:
-            connection.request('GET', self.path, headers=self.headers)
+            connection.request("GET", self.path, headers=self.headers)
             response = connection.getresponse()
             response.read()
             return response.status == 200
@@ -90,16 +94,24 @@ class Identity:
 
 def of_node(team, host):
     """Returns the identity that root on a running member can read from its disk."""
-    directory = '/var/lib/orlop' if team.cluster.hosts[host].role == 'server' else '/var/lib/orlop-agent'
-    certificate = team.network.must(host, f'cat {directory}/nodes/{host}/agent.crt {directory}/nodes/{host}/agent.key')
-    return Identity(team, f'the host {host}', '/api/v1/services', certificate=certificate)
+    directory = (
+        "/var/lib/orlop" if team.cluster.hosts[host].role == "server" else "/var/lib/orlop-agent"
+    )
+    certificate = team.network.must(
+        host, f"cat {directory}/nodes/{host}/agent.crt {directory}/nodes/{host}/agent.key"
+    )
+    return Identity(team, f"the host {host}", "/api/v1/services", certificate=certificate)
 
 
 def check(team):
     """Tries all revoked identities again, because a restore or a rollback can bring access back."""
     for identity, how, time in team.revoked:
-        ways = {'a new connection': identity.works_on_new_connection,
-                'a connection that was open': identity.works_on_open_connection}
+        ways = {
+            "a new connection": identity.works_on_new_connection,
+            "a connection that was open": identity.works_on_open_connection,
+        }
         for way, works in ways.items():
             if not wait_until(lambda: not works(), max(0, time + REVOCATION_SECONDS - now())):
-                team.history.fail('Access', f'after {how}, {identity.name} still reads {identity.path} on {way}')
+                team.history.fail(
+                    "Access", f"after {how}, {identity.name} still reads {identity.path} on {way}"
+                )

@@ -1,14 +1,17 @@
 """Advice: a command in a message works as printed. Steps that follow advice also check that it helps."""
+
 import re
 
 # A command in backquotes, or at the end of a line that has nothing else but a label. `Cluster: orlop (URL)` names a context.
-COMMAND = re.compile(r'`((?:sudo )?orlop [^`]+)`|^\s*(?:\w+: )?((?:sudo )?orlop [^(].*)$', re.M)
+COMMAND = re.compile(r"`((?:sudo )?orlop [^`]+)`|^\s*(?:\w+: )?((?:sudo )?orlop [^(].*)$", re.M)
 # Words that the reader has to replace, such as NODE or <name>.
 PLACEHOLDER = re.compile(r'(?<![\w"/.-])[A-Z]{2,}(?![\w"])|<\w+>|…|\.\.\.')
 # These commands change nothing, so they are run whenever a message advises them.
-READERS = re.compile(r'orlop (why|status|get|describe|logs|rollout (status|history)|compose (ps|logs)|\w+ (ls|list))\b')
+READERS = re.compile(
+    r"orlop (why|status|get|describe|logs|rollout (status|history)|compose (ps|logs)|\w+ (ls|list))\b"
+)
 # Errors of a correct command that is run some time after its message, or that reports a failure as it should.
-STATE_ERRORS = re.compile(r'not found|has failed|is not ready')
+STATE_ERRORS = re.compile(r"not found|has failed|is not ready")
 USAGE_ERROR = 2
 # With these functions, the shell only lets each `orlop` of a command line parse its arguments.
 ONLY_PARSE = 'sudo() { "$@"; }; orlop() { command orlop "$@" --help; }; '
@@ -22,7 +25,7 @@ def commands(text):
 
 def is_reader(command):
     """Returns whether a command changes nothing."""
-    return bool(READERS.match(command)) and ' --fix' not in command
+    return bool(READERS.match(command)) and " --fix" not in command
 
 
 def follow(team, text):
@@ -30,20 +33,22 @@ def follow(team, text):
     command = next((command for command in commands(text) if not is_reader(command)), None)
     if command:
         # There is no terminal at which the question of --fix could be answered.
-        command = re.sub(r' --fix$', ' --fix --yes', command)
+        command = re.sub(r" --fix$", " --fix --yes", command)
         result = team.attempt(command)
         if result.status != 0 and team.is_disturbed:
             team.wait_until_alone()
             result = team.attempt(command)
         if result.status != 0:
-            team.history.fail('Advice', f'{result}\nIt was advised by: {text}')
+            team.history.fail("Advice", f"{result}\nIt was advised by: {text}")
     return command
 
 
 def is_refused(result):
     """Returns whether a command has failed because of how it is written."""
-    has_error = result.status != 0 and re.search(r'^error', result.stderr, re.I | re.M)
-    return result.status == USAGE_ERROR or bool(has_error and not STATE_ERRORS.search(result.stderr))
+    has_error = result.status != 0 and re.search(r"^error", result.stderr, re.I | re.M)
+    return result.status == USAGE_ERROR or bool(
+        has_error and not STATE_ERRORS.search(result.stderr)
+    )
 
 
 def check(team):
@@ -51,18 +56,22 @@ def check(team):
     if not team.cluster.has_quorum():
         return
 
-    tried = team.notes.setdefault('tried advice', set())
+    tried = team.notes.setdefault("tried advice", set())
     messages = [(result.stderr, result.folder) for result in team.results]
-    messages += [(alert['text'], '/') for alert in team.provider.alerts]
+    messages += [(alert["text"], "/") for alert in team.provider.alerts]
     for text, folder in messages:
         for command in sorted(set(commands(text)) - tried):
             tried.add(command)
             # With `--`, `--help` would be an argument of another program.
-            if ' -- ' in command:
+            if " -- " in command:
                 continue
-            is_harmless = is_reader(command) and not re.search(r' (--watch|--follow|-f|-w)\b|[|;&]', command)
-            result = team.attempt(command if is_harmless else ONLY_PARSE + command, 20, folder=folder)
+            is_harmless = is_reader(command) and not re.search(
+                r" (--watch|--follow|-f|-w)\b|[|;&]", command
+            )
+            result = team.attempt(
+                command if is_harmless else ONLY_PARSE + command, 20, folder=folder
+            )
             if is_refused(result):
                 line = next(line for line in text.splitlines() if command in line)
-                team.history.fail('Advice', f'{result}\nIt was advised by: {line.strip()}')
+                team.history.fail("Advice", f"{result}\nIt was advised by: {line.strip()}")
     team.results = []

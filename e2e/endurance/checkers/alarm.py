@@ -1,4 +1,5 @@
 """Alarm: what the test has broken sends an alert, nothing else does, and a sound cluster is green."""
+
 import re
 
 from history import now, wait_until
@@ -11,24 +12,36 @@ AFTERMATH_SECONDS = 90
 
 def firing(team):
     """Returns the alerts that have not ended."""
-    last = {alert['id']: alert for alert in team.provider.alerts}
-    return [alert for alert in last.values() if alert['status'] == 'firing']
+    last = {alert["id"]: alert for alert in team.provider.alerts}
+    return [alert for alert in last.values() if alert["status"] == "firing"]
 
 
 def expect_alert(team, since, pattern, problem):
     """Waits for an alert after `since` whose text matches. Returns it, or None after recording the failure."""
+
     def find():
         # An alert that has not ended since an earlier problem is not sent again.
-        alerts = [alert for alert in team.provider.alerts if alert['status'] == 'firing' and alert['at'] >= since]
+        alerts = [
+            alert
+            for alert in team.provider.alerts
+            if alert["status"] == "firing" and alert["at"] >= since
+        ]
         alerts += firing(team)
-        return next((alert for alert in alerts if re.search(pattern, f'{alert["title"]} {alert["text"]}', re.I)), None)
+        return next(
+            (
+                alert
+                for alert in alerts
+                if re.search(pattern, f"{alert['title']} {alert['text']}", re.I)
+            ),
+            None,
+        )
 
     alert = wait_until(find, ALERT_SECONDS)
     if not alert and team.is_disturbed:
         team.wait_until_alone()
         alert = wait_until(find, ALERT_SECONDS)
     if not alert:
-        team.history.fail('Alarm', f'{problem}, but no alert says so after {ALERT_SECONDS} s')
+        team.history.fail("Alarm", f"{problem}, but no alert says so after {ALERT_SECONDS} s")
     return alert
 
 
@@ -40,21 +53,26 @@ def has_cause(problems, time):
 def check(team):
     """Judges the alerts since the last check, and the status."""
     history = team.history
-    judged = team.notes.get('judged alerts', 0)
+    judged = team.notes.get("judged alerts", 0)
     alerts = team.provider.alerts[judged:]
-    team.notes['judged alerts'] = judged + len(alerts)
+    team.notes["judged alerts"] = judged + len(alerts)
     for alert in alerts:
-        if alert['status'] == 'firing' and not has_cause(history.problems, alert['at']):
-            history.fail('Alarm', f'nothing is broken, but an alert fires: {alert["title"]}\n{alert["text"]}')
-    if team.notes.get('copy is a test'):
+        if alert["status"] == "firing" and not has_cause(history.problems, alert["at"]):
+            history.fail(
+                "Alarm", f"nothing is broken, but an alert fires: {alert['title']}\n{alert['text']}"
+            )
+    if team.notes.get("copy is a test"):
         for alert in team.provider.alerts_of_spare[:1]:
-            history.fail('Alarm', f'the test restore on the spare host sends alerts as the cluster: {alert["title"]}')
+            history.fail(
+                "Alarm",
+                f"the test restore on the spare host sends alerts as the cluster: {alert['title']}",
+            )
 
     if team.cluster.has_quorum() and not has_cause(history.problems, now()):
         expect_green(team, 30)
     elif team.cluster.has_quorum() and history.has_lasting_problem() and not findings(team):
-        reasons = ', '.join(problem.reason for problem in history.problems if problem.is_lasting)
-        history.fail('Alarm', f'`orlop status` finds no problem, although {reasons}')
+        reasons = ", ".join(problem.reason for problem in history.problems if problem.is_lasting)
+        history.fail("Alarm", f"`orlop status` finds no problem, although {reasons}")
 
 
 def check_at_end(team):
@@ -63,20 +81,24 @@ def check_at_end(team):
         return
 
     if not wait_until(lambda: not firing(team), ALERT_SECONDS):
-        titles = ', '.join(alert['title'] for alert in firing(team))
-        team.history.fail('Alarm', f'the cluster is green, but these alerts do not end: {titles}')
+        titles = ", ".join(alert["title"] for alert in firing(team))
+        team.history.fail("Alarm", f"the cluster is green, but these alerts do not end: {titles}")
 
 
 def findings(team):
     """Returns what `orlop status` calls a problem or unknown, one line each."""
-    sections = team.cluster.ask('status')['sections']
-    return [f'{name}: {finding["kind"]} {finding["name"]} {finding["message"]}' for name, section in sections.items()
-            for finding in section['findings'] if finding['health'] in ('problem', 'unknown')]
+    sections = team.cluster.ask("status")["sections"]
+    return [
+        f"{name}: {finding['kind']} {finding['name']} {finding['message']}"
+        for name, section in sections.items()
+        for finding in section["findings"]
+        if finding["health"] in ("problem", "unknown")
+    ]
 
 
 def expect_green(team, seconds):
     """Waits until the status has no problem, and returns whether it has none."""
     if wait_until(lambda: not findings(team), seconds, interval=3) or not (found := findings(team)):
         return True
-    team.history.fail('Alarm', 'nothing is broken, but `orlop status` reports: ' + '\n'.join(found))
+    team.history.fail("Alarm", "nothing is broken, but `orlop status` reports: " + "\n".join(found))
     return False

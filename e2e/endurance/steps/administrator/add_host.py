@@ -1,12 +1,13 @@
 """Adds a node or a server."""
+
 import operations
 from cluster import UNUSED_HOSTS
 
-EXCLUDES = ['administration']
+EXCLUDES = ["administration"]
 
 
 def choose(team, random):
-    return {'host': random.choice(list(UNUSED_HOSTS)), 'role': random.choice(['node', 'server'])}
+    return {"host": random.choice(list(UNUSED_HOSTS)), "role": random.choice(["node", "server"])}
 
 
 def precondition(team, host, role):
@@ -14,5 +15,5 @@ def precondition(team, host, role):
 
 
 def run(team, host, role):
-    team.history.add_problem(f'{host} is joining')
+    team.history.add_problem(f"{host} is joining")
     operations.add_host(team, host, role)

@@ -1,7 +1,8 @@
 """Creates a backup."""
+
 import backups
 
-EXCLUDES = ['backups']
+EXCLUDES = ["backups"]
 WEIGHT = 3
 precondition = backups.can_begin
 

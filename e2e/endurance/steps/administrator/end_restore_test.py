@@ -1,13 +1,14 @@
 """Turns off the spare host with the restored copy."""
+
 from provider import SPARE
 
 WEIGHT = 0.5
 
 
 def precondition(team):
-    return 'restored copy' in team.invariants
+    return "restored copy" in team.invariants
 
 
 def run(team):
-    team.invariants.pop('restored copy')()
-    team.network.lab('power', SPARE, 'off')
+    team.invariants.pop("restored copy")()
+    team.network.lab("power", SPARE, "off")

@@ -1,10 +1,11 @@
 """Turns off a host that was broken into, uses the replicas of its volumes, and excludes it. Its keys must be useless."""
+
 import faults
 import operations
 import replicas
 from checkers import access
 
-EXCLUDES = ['everything']
+EXCLUDES = ["everything"]
 choose = faults.choose_host
 
 
@@ -22,7 +23,7 @@ def run(team, host):
     if team.cluster.claims_on(host):
         replicas.fail_over(team, host, [])
 
-    result = team.run_with_plan(f'orlop node exclude {host}')
+    result = team.run_with_plan(f"orlop node exclude {host}")
     operations.give_up_host(team, host)
     operations.note_entry(team)
-    identity.revoked(f'`{result.command}`')
+    identity.revoked(f"`{result.command}`")

@@ -1,11 +1,12 @@
 """Gives the App the data of the last backup in place. With `interrupt`, presses Ctrl-C, and repeats the command."""
+
 import time
 
 import backups
 import releases
 from project import NAME
 
-EXCLUDES = ['everything']
+EXCLUDES = ["everything"]
 WEIGHT = 4
 # Time for the server to notice that the client has gone.
 PAUSE_SECONDS = 2
@@ -13,25 +14,30 @@ PAUSE_SECONDS = 2
 
 def choose(team, random):
     """Seconds from the end of the checks to Ctrl-C."""
-    return {'interrupt': random.choice(['no', 'no', '0', '2', '6'])}
+    return {"interrupt": random.choice(["no", "no", "0", "2", "6"])}
 
 
 def precondition(team, **_):
     # The disks have no room for a further copy of the large database.
-    has_room = team.project.size == 'small'
-    return backups.can_begin(team) and has_room and bool(team.backups) and backups.fits(team, team.backups[-1])
+    has_room = team.project.size == "small"
+    return (
+        backups.can_begin(team)
+        and has_room
+        and bool(team.backups)
+        and backups.fits(team, team.backups[-1])
+    )
 
 
-def run(team, interrupt='no'):
+def run(team, interrupt="no"):
     backup = team.backups[-1]
     backups.delete_kept_files(team)
-    command = backups.command(team, f'restore-data app/{NAME} -n {NAME} --backup {backup.id}')
+    command = backups.command(team, f"restore-data app/{NAME} -n {NAME} --backup {backup.id}")
 
     def restore():
         team.insist(lambda: team.read_plan(command, times=backup.times))
-        if interrupt == 'no':
+        if interrupt == "no":
             return [team.run(command)]
-        interrupted = backups.interrupt(team, command, 'plan: ', int(interrupt))
+        interrupted = backups.interrupt(team, command, "plan: ", int(interrupt))
         time.sleep(PAUSE_SECONDS)
         return [interrupted, team.run(command)]
 

@@ -1,11 +1,12 @@
 """Rotates one of the cluster's keys."""
+
 import operations
 
-EXCLUDES = ['administration']
+EXCLUDES = ["administration"]
 
 
 def choose(team, random):
-    return {'key': random.choice(['ca', 'service-account', 'encryption', 'wireguard'])}
+    return {"key": random.choice(["ca", "service-account", "encryption", "wireguard"])}
 
 
 def precondition(team, key):

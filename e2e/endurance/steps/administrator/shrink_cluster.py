@@ -1,7 +1,8 @@
 """Removes all hosts that the cluster can do without, one after the other."""
+
 import operations
 
-EXCLUDES = ['administration', 'hosts']
+EXCLUDES = ["administration", "hosts"]
 WEIGHT = 2
 
 

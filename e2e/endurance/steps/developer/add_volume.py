@@ -1,4 +1,5 @@
 """Gives the worker a volume."""
+
 from dataclasses import replace
 
 import releases

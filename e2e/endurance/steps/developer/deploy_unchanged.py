@@ -1,4 +1,5 @@
 """Deploys the project as it is. No pod may be replaced."""
+
 import releases
 
 
@@ -8,9 +9,15 @@ def precondition(team):
 
 def run(team):
     def pods():
-        return {pod['metadata']['name'] for pod in team.cluster.pods() if 'deletionTimestamp' not in pod['metadata']}
+        return {
+            pod["metadata"]["name"]
+            for pod in team.cluster.pods()
+            if "deletionTimestamp" not in pod["metadata"]
+        }
 
     before = pods()
     result = releases.deploy(team)
     if not team.is_disturbed and (created := pods() - before):
-        team.history.fail('Result', f'nothing has changed, but {", ".join(sorted(created))} started: {result}')
+        team.history.fail(
+            "Result", f"nothing has changed, but {', '.join(sorted(created))} started: {result}"
+        )

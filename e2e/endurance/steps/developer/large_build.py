@@ -1,4 +1,5 @@
 """Deploys code whose build needs more memory than a host has. The build may fail, but nothing else."""
+
 from dataclasses import replace
 
 import releases
@@ -7,7 +8,7 @@ WEIGHT = 3
 
 
 def run(team):
-    team.history.add_problem('a build needs more memory than its host has')
+    team.history.add_problem("a build needs more memory than its host has")
     most = max(int(host.memory) for host in team.cluster.hosts.values())
 
     def edit(project):
@@ -15,7 +16,7 @@ def run(team):
 
     result = releases.attempt(team, edit)
     if result.status is None:
-        team.history.fail('Result', str(result))
+        team.history.fail("Result", str(result))
 
     # A build of another step could take the memory that the next one needs.
     team.wait_until_alone()

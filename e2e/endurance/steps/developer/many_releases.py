@@ -1,4 +1,5 @@
 """Releases more changes than Orlop keeps revisions of, as a team does in a week."""
+
 import releases
 
 WEIGHT = 0.3
@@ -6,7 +7,7 @@ RELEASES = 12
 
 
 def precondition(team):
-    return team.can_work() and team.project.format == 'compose'
+    return team.can_work() and team.project.format == "compose"
 
 
 def run(team):

@@ -1,4 +1,5 @@
 """Removes the service that was added."""
+
 from dataclasses import replace
 
 import releases

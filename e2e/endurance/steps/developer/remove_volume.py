@@ -1,4 +1,5 @@
 """Removes the volume of the worker from the project."""
+
 from dataclasses import replace
 
 import releases

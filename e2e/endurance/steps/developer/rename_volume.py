@@ -1,9 +1,10 @@
 """Renames the volume of a service, which therefore starts with an empty one."""
+
 import releases
 
 
 def choose(team, random):
-    return {'service': random.choice(list(team.project.volumes()))}
+    return {"service": random.choice(list(team.project.volumes()))}
 
 
 def precondition(team, service):
@@ -11,4 +12,4 @@ def precondition(team, service):
 
 
 def run(team, service):
-    releases.release(team, lambda project: project.incremented('volume_renames', service))
+    releases.release(team, lambda project: project.incremented("volume_renames", service))

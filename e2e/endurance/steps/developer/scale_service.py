@@ -1,11 +1,12 @@
 """Changes the number of replicas of the web service."""
+
 from dataclasses import replace
 
 import releases
 
 
 def choose(team, random):
-    return {'replicas': random.choice(['1', '2', '3'])}
+    return {"replicas": random.choice(["1", "2", "3"])}
 
 
 def precondition(team, replicas):

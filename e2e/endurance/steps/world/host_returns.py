@@ -1,7 +1,8 @@
 """The host that was off starts again."""
+
 import faults
 
-EXCLUDES = ['everything']
+EXCLUDES = ["everything"]
 WEIGHT = 12
 
 
@@ -10,7 +11,7 @@ def precondition(team):
 
 
 def run(team):
-    host, = team.cluster.down()
+    (host,) = team.cluster.down()
     faults.end_absence(team)
     faults.regain(team, host)
-    team.network.lab('power', host, 'on')
+    team.network.lab("power", host, "on")

@@ -1,10 +1,11 @@
 """A host gets another public address. The team changes the DNS, and the kubeconfig if it knows no other server."""
+
 import faults
 import operations
 from cluster import BEHIND_NAT
 from history import wait_until
 
-EXCLUDES = ['everything']
+EXCLUDES = ["everything"]
 choose = faults.choose_host
 
 
@@ -15,15 +16,15 @@ def precondition(team, host):
 
 
 def addresses(cluster, host):
-    return [entry['address'] for entry in cluster.ask(f'get node {host}')['status']['addresses']]
+    return [entry["address"] for entry in cluster.ask(f"get node {host}")["status"]["addresses"]]
 
 
 def run(team, host):
     cluster = team.cluster
     network = team.network
     is_behind_nat = cluster.kind_of_network(host) in BEHIND_NAT
-    faults.lose(team, host, f'{host} gets another address')
-    network.lab('renumber', network.router[host] if is_behind_nat else host)
+    faults.lose(team, host, f"{host} gets another address")
+    network.lab("renumber", network.router[host] if is_behind_nat else host)
     network.read_addresses()
     if is_behind_nat:
         network.forward_ssh(host)

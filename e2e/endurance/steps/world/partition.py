@@ -1,10 +1,18 @@
 """A host runs on without its network for a time."""
+
 import faults
 
-EXCLUDES = ['hosts']
+EXCLUDES = ["hosts"]
 choose = faults.choose_time
 precondition = faults.is_only_fault
 
 
 def run(team, host, seconds):
-    faults.interrupt(team, host, f'{host} is cut off', ('link', host, 'down'), int(seconds) + 3, ('link', host, 'up'))
+    faults.interrupt(
+        team,
+        host,
+        f"{host} is cut off",
+        ("link", host, "down"),
+        int(seconds) + 3,
+        ("link", host, "up"),
+    )

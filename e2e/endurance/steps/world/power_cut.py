@@ -1,11 +1,14 @@
 """A host loses power, and all that it has not synced, and starts again."""
+
 import faults
 
-EXCLUDES = ['hosts']
+EXCLUDES = ["hosts"]
 WEIGHT = 2
 choose = faults.choose_time
 precondition = faults.is_only_fault
 
 
 def run(team, host, seconds):
-    faults.interrupt(team, host, f'{host} loses power', ('power', host, 'off'), seconds, ('power', host, 'on'))
+    faults.interrupt(
+        team, host, f"{host} loses power", ("power", host, "off"), seconds, ("power", host, "on")
+    )

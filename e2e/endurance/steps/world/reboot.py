@@ -1,10 +1,13 @@
 """A host shuts down in an orderly way, as for a new kernel, and starts again."""
+
 import faults
 
-EXCLUDES = ['hosts']
+EXCLUDES = ["hosts"]
 choose = faults.choose_time
 precondition = faults.is_only_fault
 
 
 def run(team, host, seconds):
-    faults.interrupt(team, host, f'{host} reboots', ('power', host, 'shutdown'), seconds, ('power', host, 'on'))
+    faults.interrupt(
+        team, host, f"{host} reboots", ("power", host, "shutdown"), seconds, ("power", host, "on")
+    )

@@ -1,4 +1,5 @@
 """A host that was given up and removed starts again. It must not become part of the cluster, or do harm."""
+
 import time
 
 from checkers import alarm
@@ -20,7 +21,7 @@ def precondition(team):
 def run(team):
     host = retired(team)[0]
     host.is_up = True
-    team.network.lab('power', host.name, 'on')
+    team.network.lab("power", host.name, "on")
     time.sleep(SECONDS)
     if host.was_server:
         follow_alert(team, host)
@@ -28,16 +29,17 @@ def run(team):
 
 def follow_alert(team, host):
     """A server that reaches no other one cannot learn of its removal. Its alert must say so."""
-    def find():
-        advice = f'if {host.name} was removed while it was off, turn its host off again'
-        return next((alert for alert in alarm.firing(team) if advice in alert['text']), None)
 
-    team.history.add_problem(f'the removed server {host.name} runs')
+    def find():
+        advice = f"if {host.name} was removed while it was off, turn its host off again"
+        return next((alert for alert in alarm.firing(team) if advice in alert["text"]), None)
+
+    team.history.add_problem(f"the removed server {host.name} runs")
     alert = wait_until(find, alarm.ALERT_SECONDS)
 
     # One that has learned of its removal forgets it when it restarts, and alerts when a later step cuts it off.
     host.is_up = False
-    team.network.lab('power', host.name, 'off')
+    team.network.lab("power", host.name, "off")
     if alert:
         # The server that has sent it cannot end it.
-        team.provider.alerts.append({**alert, 'status': 'resolved'})
+        team.provider.alerts.append({**alert, "status": "resolved"})
