@@ -109,7 +109,7 @@ class Host(Machine):
         curl = place.bind("curl", "-sk", "--noproxy", "*", "-o", "/dev/null", "--max-time", 3)
         return any(curl(url, check=False).ok for _ in ticks(scaled(seconds), interval=1))
 
-    def firewall(self, *tcp_ports: int) -> None:
+    def firewall(self, *tcp_ports: int | str) -> None:
         """Drops what comes in or is forwarded, as ufw does, except WireGuard and these ports."""
         default = ["policy drop;", "ct state established,related accept"]
         accepted = [
