@@ -159,9 +159,15 @@ impl Netlink {
 
     /// Makes a link a routed one: no port of a bridge, with this MAC address, and without ARP.
     pub async fn set_routed(&self, index: u32, mac: Mac) -> Result<(), NetError> {
-        let message =
-            LinkUnspec::new_with_index(index).nocontroller().address(mac.to_vec()).arp(false).up().build();
-        let request = self.handle.link().set(message);
+        let mut message = LinkUnspec::new_with_index(index).nocontroller().arp(false).up();
+
+        // Setting a MAC address, even the same address, deletes all neighbours of the link. Without ARP, they don't return.
+        let has_mac = self.ethernet_link(index).await?.is_some_and(|link| link.mac == mac);
+        if !has_mac {
+            message = message.address(mac.to_vec());
+        }
+
+        let request = self.handle.link().set(message.build());
         request.execute().await.map_err(NetError::of("configure a network device"))
     }
 
