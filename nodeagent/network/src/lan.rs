@@ -49,7 +49,8 @@ impl Lan {
     }
 
     /// Keeps an interface in the network namespace `netns` of a connected pod. If the pod `is_new`, returns when the
-    /// interface works; after an error, call [`Lan::detach`].
+    /// interface works; after an error, call [`Lan::detach`]. Attach the pods of an earlier agent before
+    /// [`PodNetwork::set_pod_cidrs`](crate::PodNetwork::set_pod_cidrs), which replaces the source filter.
     pub fn attach<'a>(
         &'a self,
         pod: ExistingPod,
@@ -74,6 +75,8 @@ impl Lan {
             };
             if is_new {
                 interface.sync(false).await.map_err(|error| describe(config, &error))?;
+            } else if let Err(error) = interface.adopt_addresses().await {
+                tracing::warn!(sandbox, %error, "cannot adopt the LAN addresses of a running pod, will retry");
             }
 
             let (sender, receiver) = watch::channel(status(&interface, None));

@@ -44,6 +44,21 @@ pub(super) struct Interface {
 }
 
 impl Interface {
+    /// Tells the source filter about the addresses that an earlier agent has given to the link.
+    ///
+    /// [`Interface::sync`] does so too, but may first wait for a DHCP server. A filter that is replaced meanwhile would
+    /// drop the pod's answers to its node.
+    pub(super) async fn adopt_addresses(&self) -> Result<(), NetError> {
+        for ip in self.addresses.iter().map(IpNet::addr) {
+            let has_pod_ip = IpFamily::of(ip).first(&self.pod.ips).is_some();
+            let is_assigned = self.inside.link_with_address(ip).await?.is_some();
+            if has_pod_ip && is_assigned && self.may_route(ip).await? {
+                self.filter.lock().await.add_secondary((link_name(&self.pod.sandbox), ip)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Sets up what is missing. If the interface `is_working`, it first waits for the next check or a change of the lease.
     pub(super) async fn sync(&mut self, is_working: bool) -> Result<(), NetError> {
         // The kernel removes the link with its parent.
