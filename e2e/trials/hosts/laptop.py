@@ -1,6 +1,8 @@
 """Steps that many tests take from the laptop, on hosts that get Orlop through `orlop node add`.
 
 Each test boots only the hosts that its story needs, because an installation over SSH is slow.
+`with_orlop=True` saves the upload of the binary. The host then has a link to the binary under test,
+so tests that upgrade or uninstall a host must not use it.
 """
 
 from pathlib import Path

@@ -20,7 +20,7 @@ SYSTEM_FILES = (
 
 def test_cloned_disk(labs: Labs, work: Path) -> None:
     """Only the original runs the node's pods, and `orlop status` reports the two machines."""
-    lab = labs.internet("a=public b=public c=public laptop=home")
+    lab = labs.internet("a=public b=public c=public laptop=home", with_orlop=True)
     original = lab["b"]
     clone = lab["c"]
     lab.add_nodes("a", "b")

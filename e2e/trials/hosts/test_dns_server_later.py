@@ -11,7 +11,7 @@ pytestmark = pytest.mark.needs("sshd")
 
 def test_dns_server_later(labs: Labs) -> None:
     """The server gets port 53 of all addresses, and the cluster DNS still answers."""
-    lab = labs.internet("a=public laptop=home")
+    lab = labs.internet("a=public laptop=home", with_orlop=True)
     lab.add_nodes("a")
 
     lab["a"].spawn("dns", *OCCUPY_PORT_53)

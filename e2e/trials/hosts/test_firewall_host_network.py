@@ -13,7 +13,7 @@ def test_firewall_host_network(labs: Labs) -> None:
 
     Otherwise `orlop status` must name the firewall.
     """
-    lab = labs.internet("a=public b=public laptop=home")
+    lab = labs.internet("a=public b=public laptop=home", with_orlop=True)
     for name in ("a", "b"):
         lab[name].firewall(*DOCUMENTED_PORTS)
     lab.add_nodes("a", "b")

@@ -23,7 +23,7 @@ def test_kubelet_port(labs: Labs) -> None:
 
     kube-prometheus needs that. Otherwise `orlop status` must name the firewall.
     """
-    lab = labs.internet("a=public b=public laptop=home")
+    lab = labs.internet("a=public b=public laptop=home", with_orlop=True)
     for name in ("a", "b"):
         lab[name].firewall(*DOCUMENTED_PORTS)
     lab.add_nodes("a", "b")
@@ -42,7 +42,7 @@ def test_kubelet_port(labs: Labs) -> None:
 )
 def test_ingress(labs: Labs) -> None:
     """Each address of an Ingress answers, or Orlop says that the host's firewall drops port 80."""
-    lab = labs.internet("a=public b=public laptop=home")
+    lab = labs.internet("a=public b=public laptop=home", with_orlop=True)
     lab["b"].firewall(22)
     lab.add_nodes("a", "b")
     start_site(lab, "a")

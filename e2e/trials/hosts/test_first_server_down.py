@@ -11,7 +11,7 @@ pytestmark = pytest.mark.needs("sshd")
 
 def test_first_server_down(labs: Labs) -> None:
     """The laptop still reaches a cluster of three servers when the first server is off."""
-    lab = labs.internet("a=public b=public c=public laptop=home")
+    lab = labs.internet("a=public b=public c=public laptop=home", with_orlop=True)
     lab.add_nodes("a", "b", "c", flags=["--server"])
     lab.laptop.run("cp", "/var/lib/kubeconfig", "/var/lib/copy")
 

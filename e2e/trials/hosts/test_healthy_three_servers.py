@@ -11,7 +11,7 @@ pytestmark = pytest.mark.needs("sshd")
 
 def test_healthy_three_servers(labs: Labs) -> None:
     """`orlop status` calls three sound servers with a running Deployment healthy."""
-    lab = labs.internet("a=public b=public c=public laptop=home")
+    lab = labs.internet("a=public b=public c=public laptop=home", with_orlop=True)
     lab.add_nodes("a", "b", "c", flags=["--server"])
     start_deployment(lab, replicas=1)
 

@@ -41,7 +41,7 @@ class Kubeconfig:
 
 def test_kubeconfig_habits(labs: Labs) -> None:
     """A login and its renewal keep what the owner of the kubeconfig has arranged."""
-    lab = labs.internet("a=public laptop=home")
+    lab = labs.internet("a=public laptop=home", with_orlop=True)
     lab.add_nodes("a")
     for name in ("plain", "linked", "owned", "listed"):
         Kubeconfig(lab, name).login("--name", name)

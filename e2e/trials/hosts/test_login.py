@@ -27,7 +27,7 @@ AS_CI = "--kubeconfig=/var/lib/ci"
 
 def test_login(labs: Labs, work: Path) -> None:
     """Root of a server gets a revocable login outside of system:masters, and CI one namespace."""
-    lab = labs.internet("a=public laptop=home")
+    lab = labs.internet("a=public laptop=home", with_orlop=True)
     lab["a"].shell("mkdir -p /etc/orlop; cat >/etc/orlop/audit.yaml", stdin=AUDIT_POLICY)
     lab["a"].shell("cat >/etc/orlop/config.yaml", stdin=SERVER_CONFIG)
     lab.add_nodes("a")

@@ -21,7 +21,7 @@ spec: {podSelector: {matchLabels: {app: client}}, policyTypes: [Ingress]}
 
 def test_network_reloaded(labs: Labs) -> None:
     """Within 10 seconds, a node repairs its network, or `orlop status` names the cause."""
-    lab = labs.internet("a=public b=public laptop=home")
+    lab = labs.internet("a=public b=public laptop=home", with_orlop=True)
     lab.add_nodes("a", "b")
     client_url = start_pod(lab, "client", "a")
     web_url = start_pod(lab, "web", "b")

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.needs("sshd")
 
 def test_only_ssh_open(labs: Labs) -> None:
     """The laptop's requests, logs and watches go through SSH for as long as the port is closed."""
-    lab = labs.internet("a=public laptop=home")
+    lab = labs.internet("a=public laptop=home", with_orlop=True)
     orlop = lab.laptop.orlop
     lab.add_nodes("a")
     start_pod(lab, "web", "a")

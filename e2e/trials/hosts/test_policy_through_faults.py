@@ -27,7 +27,9 @@ TIMED_OUT = 124
 
 def test_policy_through_faults(labs: Labs) -> None:
     """A policy allows its peers and nobody else, while agents and the server fail."""
-    lab = labs.internet("server=public data=cloud shop=home other=symmetric laptop=home")
+    lab = labs.internet(
+        "server=public data=cloud shop=home other=symmetric laptop=home", with_orlop=True
+    )
     server, data, shop, other, laptop = lab.hosts
     orlop = laptop.orlop
     shop.forward_ssh()

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.needs("sshd")
 
 def test_public_address(labs: Labs) -> None:
     """Behind 1:1 NAT, an Ingress lists the public address that was given to `orlop node add`."""
-    lab = labs.internet("a=cloud laptop=home")
+    lab = labs.internet("a=cloud laptop=home", with_orlop=True)
     lab.add_nodes("a")
     start_site(lab, "a")
 

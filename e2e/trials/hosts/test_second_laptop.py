@@ -10,7 +10,7 @@ pytestmark = pytest.mark.needs("sshd")
 
 def test_second_laptop(labs: Labs) -> None:
     """`orlop node add` for a server that has already joined gives the laptop a kubeconfig."""
-    lab = labs.internet("a=public b=public laptop=home laptop2=home")
+    lab = labs.internet("a=public b=public laptop=home laptop2=home", with_orlop=True)
     lab.add_nodes("a", "b", flags=["--server"])
 
     orlop = lab["laptop2"].orlop

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.needs("sshd")
 
 def test_server_cut_off(labs: Labs) -> None:
     """Only the first command of the laptop may fail."""
-    lab = labs.internet("a=public b=public c=public laptop=home")
+    lab = labs.internet("a=public b=public c=public laptop=home", with_orlop=True)
     lab.add_nodes("a", "b", "c", flags=["--server"])
 
     with contextlib.ExitStack() as partition:

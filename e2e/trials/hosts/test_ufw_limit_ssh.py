@@ -19,7 +19,7 @@ UFW_LIMIT = 6
 )
 def test_ufw_limit_ssh(labs: Labs) -> None:
     """A single `orlop status` does not lock the laptop out."""
-    lab = labs.internet("a=public laptop=home")
+    lab = labs.internet("a=public laptop=home", with_orlop=True)
     lab.add_nodes("a")
     lab["a"].firewall(22)
     lab.laptop.orlop("get", "nodes")
