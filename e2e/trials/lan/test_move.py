@@ -87,6 +87,7 @@ def test_rolling_update(pods: LanPods, lan: Segment, first: Host, second: Host) 
     assert_lan_reaches(replacement, link.address)
 
 
+@pytest.mark.gate
 def test_same_address(pods: LanPods, lan: Segment, first: Host, second: Host) -> None:
     """A pod waits, with a warning, while another pod has its fixed address.
 

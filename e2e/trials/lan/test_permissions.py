@@ -12,6 +12,7 @@ from trials.security.tenants import POD_SECURITY_LABEL, create_tenant
 pytestmark = pytest.mark.needs("dnsmasq")
 
 
+@pytest.mark.gate
 def test_edit_role(pods: LanPods, lan: Segment, first: Host) -> None:
     """The role `edit` can use the definitions of its namespace, but not create or change them."""
     tenant = create_tenant(pods.namespace, "edit")
