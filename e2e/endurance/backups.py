@@ -22,7 +22,10 @@ WRITING_SECONDS = 2
 
 @dataclass
 class Backup:
-    """A backup that has succeeded. It has all writes of a client that were acknowledged before its time in `times`."""
+    """A backup that has succeeded.
+
+    It has all writes of a client that were acknowledged before its time in `times`.
+    """
 
     id: str
     times: dict
@@ -33,7 +36,9 @@ class Backup:
 
 @dataclass
 class Kept:
-    """The files that a restore in place has replaced, and the command that its output has for using them again."""
+    """The files that a restore in place has replaced, and the command that its output has for
+    using them again.
+    """
 
     command: str
     contents: data.Contents
@@ -45,7 +50,10 @@ class Kept:
 
 
 def command(team, arguments):
-    """Returns a command line of `orlop backup`. After `enable` it names no repository, and so runs on a server."""
+    """Returns a command line of `orlop backup`.
+
+    After `enable` it names no repository, and so runs on a server.
+    """
     return f"orlop backup {arguments}" + ("" if team.recovery_file else f" {REPOSITORY_FLAGS}")
 
 
@@ -70,7 +78,10 @@ def enable(team, flags):
 
 
 def back_up(team, action=None):
-    """Creates a backup, by default with `create`. Records it unless another step leaves open what it has."""
+    """Creates a backup, by default with `create`.
+
+    Records it unless another step leaves open what it has.
+    """
     times = dict.fromkeys(CLIENTS, now())
     # A job that the worker moves later may be in neither of two volumes that are restored.
     if queue := team.clients.read("/queue"):
@@ -121,7 +132,10 @@ def fits(team, saved):
 
 
 def interrupt(team, command_line, text, seconds):
-    """Runs a command, and presses Ctrl-C some seconds after it has printed a text. Returns the result."""
+    """Runs a command, and presses Ctrl-C some seconds after it has printed a text.
+
+    Returns the result.
+    """
     process = team.start(command_line)
     wait_until(
         lambda: not process.is_running() or text in process.result().output,
@@ -140,7 +154,8 @@ def interrupt(team, command_line, text, seconds):
 
 
 def replace_data(team, contents, action):
-    """Checks that `action` gives the application `contents` in place, and records the files that it keeps.
+    """Checks that `action` gives the application `contents` in place, and records the files that it
+    keeps.
 
     `action` returns the results of its commands.
     """
@@ -170,7 +185,10 @@ def replace_data(team, contents, action):
 
 
 def prepare_cluster_restore(team, hosts):
-    """Prepares new hosts, and gives the laptop the recovery file. Returns the command that restores onto them."""
+    """Prepares new hosts, and gives the laptop the recovery file.
+
+    Returns the command that restores onto them.
+    """
     for host in hosts:
         team.cluster.prepare(host)
         team.cluster.configure(host, False, team.backup_key)
@@ -181,7 +199,9 @@ def prepare_cluster_restore(team, hosts):
 
 
 def contents_used(backup, result, end):
-    """Returns what a restore of the newest backup has: `backup`, or a scheduled one from between that and `end`."""
+    """Returns what a restore of the newest backup has: `backup`, or a scheduled one from between
+    that and `end`.
+    """
     is_used = f"backup {backup.id} is restored" in result.output
     return backup.contents if is_used else replace(backup.contents, end=end)
 
@@ -205,7 +225,10 @@ def delete_kept_files(team):
 
 
 def check_copy(team, project, contents, run, namespace, result):
-    """Compares the files and rows of a copy of the application with `contents`. `run` runs a command there."""
+    """Compares the files and rows of a copy of the application with `contents`.
+
+    `run` runs a command there.
+    """
     readers = {"files": f"{project.exec_in('web', namespace)} ls /uploads"}
     if project.database == "volume":
         readers["rows"] = (

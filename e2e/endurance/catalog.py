@@ -1,11 +1,14 @@
-"""The steps. Each file in `steps/WHO/` is one, and its name with dashes is the name of the step in scripts.
+"""The steps.
+
+Each file in `steps/WHO/` is one, and its name with dashes is the name of the step in scripts.
 
 A step has:
 
     run(team, **arguments)           does it, and records what the user may expect
     choose(team, random)             returns its arguments as strings; default: none
     precondition(team, **arguments)  whether it can begin now; default: `team.can_work()`
-    EXCLUDES                         two steps do not overlap if they have a word in common here, or the same `host`
+    EXCLUDES                         two steps do not overlap if they have a word in common here,
+                                     or the same `host`
     WEIGHT                           how often it is chosen when it can begin; default: 1
 """
 
@@ -25,7 +28,7 @@ class Step:
 
         self.name = path.stem.replace("_", "-")
         self.who = path.parent.name
-        self.summary = module.__doc__.splitlines()[0]
+        self.summary = " ".join(module.__doc__.partition("\n\n")[0].split())
         self.run = module.run
         self.choose = getattr(module, "choose", lambda team, random: {})
         self.precondition = getattr(module, "precondition", lambda team, **_: team.can_work())

@@ -1,4 +1,7 @@
-"""The visitors of the site. They write numbered rows, jobs and files through its public HTTPS address."""
+"""The visitors of the site.
+
+They write numbered rows, jobs and files through its public HTTPS address.
+"""
 
 import http.client
 import itertools
@@ -104,7 +107,10 @@ class Clients:
         return answer[0] if answer else None
 
     def write_until_stopped(self, client):
-        """Sends one request after the other. The timeline gets the first of each series of failures, and its end."""
+        """Sends one request after the other.
+
+        The timeline gets the first of each series of failures, and its end.
+        """
         writes = self.writes[client]
         while not self.stopped.wait(INTERVAL):
             number = len(writes)
@@ -122,7 +128,9 @@ class Clients:
             writes.append(Write(number, start, now(), error))
 
     def failing(self, since):
-        """Returns the clients that have not sent enough requests since then to each address, all with success."""
+        """Returns the clients that have not sent enough requests since then to each address, all
+        with success.
+        """
         count = len(self.provider.site_addresses) + 1
 
         def works(writes):

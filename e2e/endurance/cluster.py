@@ -22,9 +22,12 @@ ABOUT_REPLICAS = ("FailoverBlocked", "ReplicaBehind", "ReplicaUnsupported")
 OTHER_SOFTWARE = {
     "none": "",
     "firewall": """nft 'table inet filter {
-        chain input { type filter hook input priority 0; policy drop; iif lo accept; ct state established,related accept
-            meta l4proto { icmp, icmpv6 } accept; tcp dport { 22, 80, 443, 6443 } accept; udp dport 51843 accept; }
-        chain forward { type filter hook forward priority 0; policy drop; ct state established,related accept; }
+        chain input { type filter hook input priority 0; policy drop;
+            iif lo accept; ct state established,related accept
+            meta l4proto { icmp, icmpv6 } accept
+            tcp dport { 22, 80, 443, 6443 } accept; udp dport 51843 accept; }
+        chain forward { type filter hook forward priority 0; policy drop;
+            ct state established,related accept; }
     }' """,
     "private-range": """ip link add private type bridge; ip link set private up
         ip address add 10.0.0.2/32 dev private; ip route add 10.0.0.0/8 dev private""",
@@ -71,7 +74,10 @@ def sites(hosts):
 
 
 class Cluster:
-    """All hosts by their names. `placement` has the nodes of each service's pods after the last recovery."""
+    """All hosts by their names.
+
+    `placement` has the nodes of each service's pods after the last recovery.
+    """
 
     def __init__(self, network, provider, hosts):
         self.network = network
@@ -84,7 +90,9 @@ class Cluster:
         self.entry = hosts[0].name
 
     def members(self, *roles):
-        """Returns the names of the hosts with one of these roles, or of all that are part of the cluster."""
+        """Returns the names of the hosts with one of these roles, or of all that are part of the
+        cluster.
+        """
         return [
             name for name, host in self.hosts.items() if host.role in (roles or ("server", "node"))
         ]
@@ -112,7 +120,9 @@ class Cluster:
         return [name for name in names if self.kind_of_network(name) not in BEHIND_NAT]
 
     def has_quorum(self, without=None):
-        """Returns whether most servers run, and the laptop and the hosts behind NAT can reach one of them."""
+        """Returns whether most servers run, and the laptop and the hosts behind NAT can reach
+        one of them.
+        """
         servers = [name for name in self.running("server") if name != without]
         return 2 * len(servers) > len(self.members("server")) and bool(self.public(servers))
 
@@ -122,7 +132,9 @@ class Cluster:
         return [service for service in stateful if name in self.placement.get(service, ())]
 
     def clients_that_need(self, name):
-        """Returns the clients that cannot be served while a host is down, as `docs/promises.md` describes."""
+        """Returns the clients that cannot be served while a host is down, as `docs/promises.md`
+        describes.
+        """
         others = [other for other in self.running() if other != name]
         servers = [other for other in others if self.hosts[other].role == "server"]
         has_quorum = 2 * len(servers) > len(self.members("server"))
@@ -203,7 +215,10 @@ class Cluster:
         return "orlop-server" if self.hosts[name].role == "server" else "orlop-agent"
 
     def ask(self, arguments, seconds=90):
-        """Returns the JSON that `orlop ARGUMENTS` prints on a server. Raises Unavailable if none answers in time."""
+        """Returns the JSON that `orlop ARGUMENTS` prints on a server.
+
+        Raises Unavailable if none answers in time.
+        """
         errors = {}
 
         def attempt():
@@ -224,7 +239,9 @@ class Cluster:
         return [pod for pod in pods if pod["status"].get("phase") in ("Pending", "Running")]
 
     def claims_on(self, name):
-        """Returns the names of the claims whose volumes are on a host, also those that no service uses any more."""
+        """Returns the names of the claims whose volumes are on a host, also those that no
+        service uses any more.
+        """
         volumes = [volume["spec"] for volume in self.ask("get persistentvolumes")["items"]]
         return [
             spec["claimRef"]["name"]
@@ -233,7 +250,10 @@ class Cluster:
         ]
 
     def read_placement(self, project):
-        """Updates `placement`. A service whose pods wait for a host that is down keeps that host."""
+        """Updates `placement`.
+
+        A service whose pods wait for a host that is down keeps that host.
+        """
         pods = [
             pod
             for pod in self.pods()

@@ -17,7 +17,11 @@ CHECKERS = (uptime, data, result, access, alarm, advice, growth)
 
 
 class Execution:
-    """One run. Afterwards `script` has the lines that have run, and `error` the fault of the test itself, if any."""
+    """One run.
+
+    Afterwards `script` has the lines that have run, and `error` the fault of the test itself, if
+    any.
+    """
 
     def __init__(self, source, folder, tools, on_event):
         self.source = source
@@ -153,7 +157,9 @@ class Execution:
             self.lines_before.setdefault(failure, len(self.script.lines))
 
     def save_logs(self):
-        """After a failure, keeps the journals of the hosts and the objects, because the lab is about to be removed."""
+        """After a failure, keeps the journals of the hosts and the objects, because the lab is
+        about to be removed.
+        """
         if not (self.history.failures or self.error):
             return
 

@@ -11,7 +11,8 @@ from history import TIMEOUT_FACTOR, now
 FAILOVER_SECONDS = 15
 # The same if the host had all pods of a stateless service, which start again elsewhere.
 REPLACEMENT_SECONDS = 60
-# The same if its volumes fail over automatically: the documented time, and more because three runs share two processors.
+# The same if its volumes fail over automatically: the documented time, and more because three runs
+# share two processors.
 AUTOMATIC_FAILOVER_SECONDS = 90 + 30
 
 
@@ -21,7 +22,9 @@ def choose_host(team, random):
 
 
 def choose_time(team, random):
-    """Returns the arguments for a host that is gone for a moment, or long enough for its pods to be replaced."""
+    """Returns the arguments for a host that is gone for a moment, or long enough for its pods to
+    be replaced.
+    """
     return {**choose_host(team, random), "seconds": str(random.choice([0, 5, 25]))}
 
 
@@ -31,7 +34,10 @@ def is_only_fault(team, host, **_):
 
 
 def lose(team, host, reason, is_long=False):
-    """Records that a host is about to fail. Returns the periods of the outage and the problem that this causes."""
+    """Records that a host is about to fail.
+
+    Returns the periods of the outage and the problem that this causes.
+    """
     cluster = team.cluster
     replicas.before_fault(team, host, is_long)
     has_all_proxies = cluster.placement["proxy"] == {host} or team.is_disturbed
@@ -71,7 +77,8 @@ def switch_off(team, host):
 def take_away(team, host, reason, stop):
     """Takes a host away until `end_absence`, with the command `stop` of the lab.
 
-    If the cluster has a quorum without it, it must send an alert, and make the failovers that it has shown as automatic.
+    If the cluster has a quorum without it, it must send an alert, and make the failovers that it
+    has shown as automatic.
     """
     outage, problem = team.notes["absence"] = lose(team, host, reason, is_long=True)
     outage.is_lasting = problem.is_lasting = True
@@ -100,7 +107,9 @@ def has_all_data(team, host, claims):
 
 
 def end_outage(team):
-    """Lets the outage of a host that stays off end with the next recovery, because its volumes have moved."""
+    """Lets the outage of a host that stays off end with the next recovery, because its volumes
+    have moved.
+    """
     outage, _ = team.notes["absence"]
     outage.is_lasting = False
 

@@ -1,4 +1,6 @@
-"""Makes the lines of a script from a seed: first the hosts and the project, then one step after the other."""
+"""Makes the lines of a script from a seed: first the hosts and the project, then one step after
+the other.
+"""
 
 import itertools
 import random as randomness
@@ -8,7 +10,8 @@ from cluster import OTHER_SOFTWARE
 from replicas import MIN_SERVERS
 from script import Line
 
-# A third of the steps begin while another one runs, if half of those that could are followed by one.
+# A third of the steps begin while another one runs, if half of those that could are followed by
+# one.
 OVERLAP_PROBABILITY = 0.55
 # Number of drawn steps among which the one with the most new combinations is taken.
 CANDIDATES = 5
@@ -18,7 +21,10 @@ ATTEMPTS = 200
 
 
 class Coverage:
-    """The circumstances in which each step, and each of its arguments, has run. The seeds of a run share the file."""
+    """The circumstances in which each step, and each of its arguments, has run.
+
+    The seeds of a run share the file.
+    """
 
     def __init__(self, path):
         self.path = path
@@ -58,7 +64,9 @@ def variants(line):
 
 
 def novelty(line, circumstances, covered):
-    """Returns in how many of the circumstances the least covered variant of a line has never run."""
+    """Returns in how many of the circumstances the least covered variant of a line has never
+    run.
+    """
     return max(
         sum((first, second) not in covered for first in circumstances) for second in variants(line)
     )
@@ -101,7 +109,8 @@ class Generator:
         ]
         if self.random.random() < 0.25:
             networks = ["public", "a", "a", "a"]
-        # The large database needs up to 500 MiB with its page cache, the other pods 150, and 100 stay free.
+        # The large database needs up to 500 MiB with its page cache, the other pods 150, and 100
+        # stay free.
         memory = choice(["800", "800", "1024"])
 
         def host(index):
@@ -120,7 +129,10 @@ class Generator:
         return [host(index) for index in range(count)]
 
     def project(self, hosts):
-        """Returns the shape of the project. Manifests say explicitly what is not kept, so theirs have only claims."""
+        """Returns the shape of the project.
+
+        Manifests say explicitly what is not kept, so theirs have only claims.
+        """
         choice = self.random.choice
         # Each release of manifests is observed for a minute.
         shape = {
@@ -141,7 +153,9 @@ class Generator:
         return Line("project", shape)
 
     def backups(self):
-        """Returns whether there is a backup each minute, and whether `enable` or flags have the settings."""
+        """Returns whether there is a backup each minute, and whether `enable` or flags have the
+        settings.
+        """
         choice = self.random.choice
         return Line(
             "backups",
@@ -201,7 +215,9 @@ class Generator:
                 yield line
 
     def circumstances(self, team, running):
-        """Returns what a step can be combined with: the project, the hosts, what runs on, and the previous step."""
+        """Returns what a step can be combined with: the project, the hosts, what runs on, and
+        the previous step.
+        """
         setup = [
             variant
             for line in self.lines

@@ -1,4 +1,6 @@
-"""What has happened in a run: the timeline, the harm that was announced or caused on purpose, and broken promises."""
+"""What has happened in a run: the timeline, the harm that was announced or caused on purpose,
+and broken promises.
+"""
 
 import math
 import os
@@ -35,7 +37,8 @@ class Period:
     reason: str
     start: float
     end: float = math.inf
-    # Whether it outlasts its step. Otherwise it ends at the latest when the application has recovered from that step.
+    # Whether it outlasts its step. Otherwise it ends at the latest when the application has
+    # recovered from that step.
     is_lasting: bool = False
 
     def overlaps(self, start, end):
@@ -48,13 +51,17 @@ class Outage(Period):
     """A period in which the requests of some clients may fail."""
 
     clients: frozenset = frozenset()
-    # Seconds for which requests may fail without a break. A plan does not say when in its command that begins.
+    # Seconds for which requests may fail without a break. A plan does not say when in its command
+    # that begins.
     longest: float = math.inf
 
 
 @dataclass
 class Loss:
-    """Permission to lose the writes of a client that were made from `since` to `until`. The next check ends it."""
+    """Permission to lose the writes of a client that were made from `since` to `until`.
+
+    The next check ends it.
+    """
 
     client: str
     since: float
@@ -101,7 +108,9 @@ class History:
             self.log(f"BROKEN {promise}: {text}")
 
     def end(self, promise, text):
-        """Records a broken promise after which further steps would prove nothing, and raises `Ended`."""
+        """Records a broken promise after which further steps would prove nothing, and raises
+        `Ended`.
+        """
         self.fail(promise, text)
         raise Ended()
 
@@ -122,7 +131,9 @@ class History:
         return outage
 
     def allow_loss(self, clients, reason, times=None, until=math.inf):
-        """Lets these clients lose all writes, or those that were acknowledged after their time in `times`."""
+        """Lets these clients lose all writes, or those that were acknowledged after their time
+        in `times`.
+        """
         for client in sorted(clients):
             since = times[client] if times else -math.inf
             self.losses.append(Loss(client, since, reason, until))
@@ -133,13 +144,17 @@ class History:
             )
 
     def lift_limits(self):
-        """Lets the open outages last until the recovery, because another step may have held up their commands."""
+        """Lets the open outages last until the recovery, because another step may have held up
+        their commands.
+        """
         for outage in self.outages:
             if outage.end == math.inf:
                 outage.longest = math.inf
 
     def end_losses(self):
-        """Records that the command which has announced losses has ended, so that later writes must stay."""
+        """Records that the command which has announced losses has ended, so that later writes
+        must stay.
+        """
         for loss in self.losses:
             loss.until = min(loss.until, now())
 

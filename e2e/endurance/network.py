@@ -122,7 +122,9 @@ class Network:
         return done.stdout
 
     def read_addresses(self):
-        """Reads the address of each host on its own interface, its public address, and the name of its router."""
+        """Reads the address of each host on its own interface, its public address, and the name
+        of its router.
+        """
         rows = [row.split() for row in self.lab("hosts").splitlines()[1:]]
         self.private = {row[0]: row[2] for row in rows}
         self.public = {row[0]: row[3] for row in rows}
@@ -158,13 +160,17 @@ class Network:
         self.must(machine, f"install -D -m {mode} /dev/stdin {path}", stdin=text)
 
     def enter(self, machine):
-        """Moves the calling thread, and the threads that it starts later, to the network of a machine."""
+        """Moves the calling thread, and the threads that it starts later, to the network of a
+        machine.
+        """
         with open(f"/proc/{self.machine(machine).pid}/ns/net") as namespace:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), f"cannot enter the network of {machine}")
 
     def forward_ssh(self, host):
-        """Lets the NAT router of a host pass connections to port 22 on to it, until either gets another address."""
+        """Lets the NAT router of a host pass connections to port 22 on to it, until either gets
+        another address.
+        """
         self.must(
             self.router[host],
             "nft -f -",

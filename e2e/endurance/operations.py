@@ -21,11 +21,14 @@ OTHER_CIDRS = (
 
 
 def found_cluster(team, hosts):
-    """Makes a cluster of hosts, which are the arguments of the lines `host`, and deploys the project."""
+    """Makes a cluster of hosts, which are the arguments of the lines `host`, and deploys the
+    project.
+    """
     problem = team.history.add_problem("the cluster is being set up")
     first, *later = hosts
 
-    # The first command sees only the routes of its own host. For those of later hosts, the guide advises flags.
+    # The first command sees only the routes of its own host. For those of later hosts, the guide
+    # advises flags.
     needs_cidrs = any(host.get("software") == "private-range" for host in later)
     add_host(team, first["name"], first["role"], OTHER_CIDRS if needs_cidrs else "")
     backups.set_up(team)
@@ -34,10 +37,12 @@ def found_cluster(team, hosts):
 
     team.run(
         "orlop create secret generic acme-issuer-default -n kube-system --type orlop.dev/acme "
-        f"--from-literal directory=https://{ISSUER}:14000/dir --from-file ca.crt={team.provider.trusted}"
+        f"--from-literal directory=https://{ISSUER}:14000/dir "
+        f"--from-file ca.crt={team.provider.trusted}"
     )
     team.run(
-        f"orlop create secret generic orlop-alerts -n kube-system --from-literal webhook=http://{ALERTS}/ "
+        f"orlop create secret generic orlop-alerts -n kube-system "
+        f"--from-literal webhook=http://{ALERTS}/ "
         f"--from-literal delay-seconds={ALERT_DELAY}"
     )
     releases.deploy(team)
@@ -64,7 +69,10 @@ def can_remove(team, name):
 
 
 def move_volumes(team, name, target, staying=()):
-    """Moves the volumes of a host, except those in `staying`. If the target has no room, one goes to its replica."""
+    """Moves the volumes of a host, except those in `staying`.
+
+    If the target has no room, one goes to its replica.
+    """
     cluster = team.cluster
     claims = [claim for claim in cluster.claims_on(name) if claim not in staying]
     if not claims:
@@ -93,7 +101,9 @@ def move_volumes(team, name, target, staying=()):
 
 
 def remove_host(team, name):
-    """Takes a running host out of the DNS, moves its volumes that have no current replica, and removes it."""
+    """Takes a running host out of the DNS, moves its volumes that have no current replica, and
+    removes it.
+    """
     cluster = team.cluster
     team.history.add_problem(f"{name} is being removed")
     cluster.update_dns(without=name)
@@ -102,7 +112,8 @@ def remove_host(team, name):
         target = next(other for other in cluster.members() if other != name)
         move_volumes(team, name, target, staying=replicas.current(team, name))
         allow_eviction(team, name)
-        command = f"orlop node remove {name} --ssh root@{team.network.public[name]} --delete-emptydir-data"
+        login = f"root@{team.network.public[name]}"
+        command = f"orlop node remove {name} --ssh {login} --delete-emptydir-data"
         plan = read_removal_plan(team, command)
         return team.attempt(command) if plan.status == 0 else plan
 
@@ -114,7 +125,10 @@ def remove_host(team, name):
 
 
 def read_removal_plan(team, command):
-    """Reads the plan of `node remove`. If the host has kept files, deletes them as that advises, and tries again."""
+    """Reads the plan of `node remove`.
+
+    If the host has kept files, deletes them as that advises, and tries again.
+    """
     deleted = set()
     while True:
         plan = team.read_plan(command, longest=replicas.SWITCHOVER_SECONDS)
@@ -148,9 +162,12 @@ def rotate_key(team, key):
 
 
 def use_server(team, name):
-    """Writes the address of a server into the laptop's kubeconfig, where the CLI cannot find one itself."""
+    """Writes the address of a server into the laptop's kubeconfig, where the CLI cannot find one
+    itself.
+    """
     team.run(
-        'orlop config set-cluster "$(orlop config view --minify -o "jsonpath={.clusters[0].name}")" '
+        "orlop config set-cluster "
+        '"$(orlop config view --minify -o "jsonpath={.clusters[0].name}")" '
         f"--server https://{team.network.public[name]}:6443 --tls-server-name kubernetes"
     )
     team.cluster.entry = name
@@ -171,7 +188,9 @@ def other_server(team, name=None):
 
 
 def has_host_path(team, name):
-    """Returns whether the database has its files in a path of this host, which no command moves or backs up."""
+    """Returns whether the database has its files in a path of this host, which no command moves
+    or backs up.
+    """
     return team.project.database == "path" and name in team.cluster.placement["db"]
 
 

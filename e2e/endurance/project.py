@@ -13,7 +13,8 @@ APPLICATION = Path(__file__).resolve().parent / "application/app.py"
 DATABASE_DIRECTORY = "/var/lib/postgresql/data"
 # What a run of the scheduled service prints.
 REPORT = "the report is written"
-# The clients whose requests need each service, and the clients whose data it has. Finished jobs are in `db`.
+# The clients whose requests need each service, and the clients whose data it has. Finished jobs are
+# in `db`.
 NEEDED_BY = {
     "proxy": {"rows", "jobs", "files"},
     "web": {"rows", "jobs", "files"},
@@ -36,7 +37,10 @@ LARGE_TABLE = (
 
 @dataclass(frozen=True)
 class Project:
-    """The first six fields are the arguments of the line `project`. Services are identified by their first names."""
+    """The first six fields are the arguments of the line `project`.
+
+    Services are identified by their first names.
+    """
 
     # `compose` or `manifests`.
     format: str = "compose"
@@ -44,11 +48,13 @@ class Project:
     database: str = "volume"
     # Whether Redis has a named `volume`, or only the `anonymous` one of its image.
     cache: str = "volume"
-    # Whether the web service, which has the volume of the uploads, is updated with `start-first` or by `default`.
+    # Whether the web service, which has the volume of the uploads, is updated with `start-first` or
+    # by `default`.
     order: str = "start-first"
     # Whether the database is `small` or `large`.
     size: str = "small"
-    # Whether volumes have replicas: `off`, `manual`, which is what Orlop does by default, or with `automatic` failover.
+    # Whether volumes have replicas: `off`, `manual`, which is what Orlop does by default, or with
+    # `automatic` failover.
     replicas: str = "off"
 
     version: int = 1
@@ -61,13 +67,15 @@ class Project:
     build_memory: int = 0
     postgres: int = 15
     web_replicas: int = 2
-    # How often each service was renamed, each service's volume was renamed, and each service's settings were changed.
+    # How often each service was renamed, each service's volume was renamed, and each service's
+    # settings were changed.
     service_renames: dict = field(default_factory=dict)
     volume_renames: dict = field(default_factory=dict)
     settings: dict = field(default_factory=dict)
     # Whether the worker has a volume.
     has_reports: bool = False
-    # The service whose volume the service `exporter` reads, `none`, or None if there is no such service.
+    # The service whose volume the service `exporter` reads, `none`, or None if there is no such
+    # service.
     exporter: object = None
     # Whether the service `report` runs each minute.
     is_scheduled: bool = False
@@ -142,7 +150,10 @@ class Project:
         return {"version": self.version, "defect": self.defect, "migrations": [first, *later]}
 
     def dockerfile(self):
-        """Returns the Dockerfile of the application. A build that needs memory takes it gradually, as compilers do."""
+        """Returns the Dockerfile of the application.
+
+        A build that needs memory takes it gradually, as compilers do.
+        """
         lines = ["FROM python:3", "COPY app.py release.json /app/"]
         if self.build_memory:
             allocate = f'[(b"x" * 2**20, time.sleep(0.02)) for _ in range({self.build_memory})]'
@@ -152,7 +163,8 @@ class Project:
     def site_conf(self):
         """Returns the configuration of nginx."""
         return (
-            f"server {{\n  listen 80;\n  client_max_body_size {self.settings.get('proxy', 0) + 1}m;\n"
+            f"server {{\n  listen 80;\n"
+            f"  client_max_body_size {self.settings.get('proxy', 0) + 1}m;\n"
             f"  location / {{ proxy_pass http://{self.name('web')}:8000; }}\n}}\n"
         )
 
@@ -381,7 +393,10 @@ def manifest(version, kind, name, **fields):
 
 
 def workload(kind, name, container, port, mount, **spec):
-    """Returns a workload, and its Service if it has a port. `mount` is None, or the source of a volume and its path."""
+    """Returns a workload, and its Service if it has a port.
+
+    `mount` is None, or the source of a volume and its path.
+    """
     labels = {"app.orlop.dev/service": name}
     container = {"name": name, **container}
     pod = {"containers": [container], "enableServiceLinks": False}

@@ -1,4 +1,6 @@
-"""The services of others that a team uses: DNS, Docker Hub, an ACME issuer, storage for backups, and alerts."""
+"""The services of others that a team uses: DNS, Docker Hub, an ACME issuer, storage for backups,
+and alerts.
+"""
 
 import http.client
 import http.server
@@ -30,7 +32,10 @@ CERTIFICATE_DAYS = 3650
 
 
 class Provider:
-    """Runs the services on one machine. `alerts` has each message of the cluster, with its time in `at`."""
+    """Runs the services on one machine.
+
+    `alerts` has each message of the cluster, with its time in `at`.
+    """
 
     def __init__(self, network, history, folder, tools):
         self.network = network
@@ -177,7 +182,10 @@ class Provider:
         self.trusted.write_text(certificate.read_text() + root)
 
     def start_alert_receiver(self):
-        """Starts a webhook on port 80. It is a thread of this process, with its socket in the provider's network."""
+        """Starts a webhook on port 80.
+
+        It is a thread of this process, with its socket in the provider's network.
+        """
         provider = self
 
         class Handler(http.server.BaseHTTPRequestHandler):

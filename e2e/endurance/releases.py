@@ -32,7 +32,9 @@ def command(project):
 
 
 def needs_confirmation(plan):
-    """Checkouts have no Git repository, so many renamed services make the project look like another one."""
+    """Checkouts have no Git repository, so many renamed services make the project look like
+    another one.
+    """
     causes = "another project", "Pod Security level"
     return bool(plan["dataLoss"]) or any(
         cause in warning for cause in causes for warning in plan["warnings"]
@@ -71,7 +73,10 @@ def start(team, edit):
 
 
 def attempt(team, edit):
-    """Deploys `edit(team.project)`, and checks what an exit status of 0 claims. Returns the result."""
+    """Deploys `edit(team.project)`, and checks what an exit status of 0 claims.
+
+    Returns the result.
+    """
     project, process = start(team, edit)
     result = team.finish(process)
     if result.status == 0 and project.defect == "none":
@@ -81,7 +86,9 @@ def attempt(team, edit):
 
 
 def check_running(team, project, result):
-    """Checks that the site serves a project, after a command has said so, unless another step may have changed it."""
+    """Checks that the site serves a project, after a command has said so, unless another step
+    may have changed it.
+    """
     if team.is_disturbed:
         return
 
@@ -107,13 +114,19 @@ def check_running(team, project, result):
 
 
 def deploy(team, edit=lambda project: project):
-    """Commits a change, and deploys it. That must succeed, at the latest when no other step is in its way."""
+    """Commits a change, and deploys it.
+
+    That must succeed, at the latest when no other step is in its way.
+    """
     edits = iter([edit, lambda project: project])
     return team.insist(lambda: attempt(team, next(edits)))
 
 
 def release(team, edit, defect="none"):
-    """Releases a change. If the release has a defect, it must fail and be rolled back; then the mended one follows."""
+    """Releases a change.
+
+    If the release has a defect, it must fail and be rolled back; then the mended one follows.
+    """
     if defect != "none":
         release_defect(team, edit, defect)
     return deploy(team, edit)

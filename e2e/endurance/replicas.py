@@ -1,5 +1,8 @@
-"""Replicated volumes: what `orlop status` shows of them, what a failover may lose, and what the team does then."""
+"""Replicated volumes: what `orlop status` shows of them, what a failover may lose, and what the
+team does then.
+"""
 
+import contextlib
 import json
 import math
 import re
@@ -20,7 +23,8 @@ RECORD = "local.orlop.dev/replication"
 FAILOVER = "orlop.dev/failover"
 # Interval between two copies. The lag that Orlop shows is also rounded down.
 INTERVAL_SECONDS = 3
-# The documented 10 seconds, and the time in which a pod stops and starts while three runs share two processors.
+# The documented 10 seconds, and the time in which a pod stops and starts while three runs share two
+# processors.
 SWITCHOVER_SECONDS = 10 + 50
 # Time for a first copy, or for comparing the files after a reboot.
 COPY_SECONDS = 180
@@ -42,7 +46,9 @@ class Fault:
 
 
 def read(team, seconds=90):
-    """Returns the replicated volumes of the application in `orlop status`, by claim, and notes their lag."""
+    """Returns the replicated volumes of the application in `orlop status`, by claim, and notes
+    their lag.
+    """
     start = now()
     section = team.cluster.ask("status", seconds)["sections"].get("replicas", {})
     team.replicas = {it["name"]: it for it in section.get("volumes", []) if it["namespace"] == NAME}
@@ -55,12 +61,16 @@ def read(team, seconds=90):
 
 
 def copied_until(time, lag):
-    """Returns the time until which a replica has all writes, if a command that began at `time` has shown its lag."""
+    """Returns the time until which a replica has all writes, if a command that began at `time`
+    has shown its lag.
+    """
     return time - lag - INTERVAL_SECONDS
 
 
 def usable(team, host):
-    """Returns the claims of a host that had a complete replica on another running one at the last reading."""
+    """Returns the claims of a host that had a complete replica on another running one at the
+    last reading.
+    """
     return [
         claim
         for claim, volume in team.replicas.items()
@@ -100,7 +110,9 @@ def lacks_room(team, volume):
 
 
 def watch_queue(team):
-    """Starts a thread that notes, every few seconds, since when there are jobs that the database does not have yet."""
+    """Starts a thread that notes, every few seconds, since when there are jobs that the database
+    does not have yet.
+    """
 
     def watch():
         while not team.clients.stopped.wait(INTERVAL_SECONDS):
@@ -119,7 +131,9 @@ def watch_queue(team):
 
 
 def oldest_queued(readings, time):
-    """Returns since when there were jobs in the queue at a time, by the last of the readings before it."""
+    """Returns since when there were jobs in the queue at a time, by the last of the readings
+    before it.
+    """
     return next((oldest for end, oldest in reversed(readings) if end <= time), -math.inf)
 
 
@@ -134,17 +148,20 @@ def is_automatic(team):
 
 
 def before_fault(team, host, is_long=False):
-    """Records what `orlop status` shows just before a host fails, if that can lead to a failover."""
+    """Records what `orlop status` shows just before a host fails, if that can lead to a
+    failover.
+    """
     if team.has_had_replicas and (is_long or is_automatic(team)):
-        try:
+        # Another step restarts the server. The previous reading still holds.
+        with contextlib.suppress(Unavailable):
             read(team, seconds=0)
-        except Unavailable:  # Another step restarts the server. The previous reading still holds.
-            pass
     team.faults[host] = Fault(now(), dict(team.copied))
 
 
 def allow_loss(team, host, claim, planned=-math.inf):
-    """Lets a claim lose the writes that its replica lacked, by `status` before the fault and by the time of a plan."""
+    """Lets a claim lose the writes that its replica lacked, by `status` before the fault and by
+    the time of a plan.
+    """
     fault = team.faults[host]
     since = max(fault.copied.get(claim, -math.inf), planned)
     clients = team.clients_of({"name": claim}, HAS_DATA_OF, [])
@@ -156,7 +173,10 @@ def allow_loss(team, host, claim, planned=-math.inf):
 
 
 def fail_over(team, host, remaining):
-    """Runs the failover that is advised for a lost host. The claims in `remaining` have no replica."""
+    """Runs the failover that is advised for a lost host.
+
+    The claims in `remaining` have no replica.
+    """
 
     def is_ready():
         conditions = team.cluster.ask(f"get node {host}")["status"]["conditions"]
@@ -221,7 +241,9 @@ def wait_for_failover(team, host, claims, seconds):
 
 
 def settle(team):
-    """Does what the team does about replicas when the application has recovered, and checks that they catch up."""
+    """Does what the team does about replicas when the application has recovered, and checks that
+    they catch up.
+    """
     cluster = team.cluster
     team.has_had_replicas |= team.project.replicas != "off"
     if not team.has_had_replicas or not cluster.has_quorum():
@@ -254,7 +276,10 @@ def settle(team):
 
 
 def note_failovers(team):
-    """Finds the failovers since the last call. Only a fault excuses an automatic one, and `fail_over` the others."""
+    """Finds the failovers since the last call.
+
+    Only a fault excuses an automatic one, and `fail_over` the others.
+    """
     known = team.notes.setdefault("failovers", set())
     for claim, record in records(team).items():
         failover = record.get("lastFailover", {})
@@ -272,7 +297,9 @@ def note_failovers(team):
 
 
 def delete_diverged_files(team):
-    """Expects an alert about the files that a former primary has kept when it is back, and deletes them as advised."""
+    """Expects an alert about the files that a former primary has kept when it is back, and
+    deletes them as advised.
+    """
 
     def commands():
         findings = team.cluster.ask("status")["sections"].get("replicas", {}).get("findings", [])
@@ -314,7 +341,9 @@ def delete_diverged_files(team):
 
 
 def give_up_automatic_failover(team, reason):
-    """Deploys the manual failover, because Orlop rightly reports that the automatic one is not in force."""
+    """Deploys the manual failover, because Orlop rightly reports that the automatic one is not
+    in force.
+    """
     if team.project.replicas == "automatic":
         team.history.log(f"the team chooses the manual failover: {reason}")
         team.history.add_problem(reason).start = team.notes.get("replicas settled", 0)
@@ -327,7 +356,9 @@ def give_up_automatic_failover(team, reason):
 
 
 def clear_unused_claims(team):
-    """Ends the automatic failover of claims that have left the project, because no deployment changes them."""
+    """Ends the automatic failover of claims that have left the project, because no deployment
+    changes them.
+    """
     if team.project.replicas == "automatic":
         return
     for claim in team.cluster.ask(f"get persistentvolumeclaims -n {NAME}")["items"]:
@@ -338,7 +369,9 @@ def clear_unused_claims(team):
 
 
 def unsettled(team):
-    """Returns how the replicas differ from what the project asks for and the hosts allow, one line each."""
+    """Returns how the replicas differ from what the project asks for and the hosts allow, one
+    line each.
+    """
     cluster = team.cluster
     volumes = read(team)
     found = []

@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Optional
 
 # Lines that describe what exists before the first step.
 SETUP = ("host", "project", "backups", "bug")
@@ -10,12 +9,16 @@ SETUP = ("host", "project", "backups", "bug")
 
 @dataclass
 class Line:
-    """`NAME KEY=VALUE...`. With `& 3s` before it, the step begins 3 seconds after the previous one has begun."""
+    """`NAME KEY=VALUE...`.
+
+    With `& 3s` before it, the step begins 3 seconds after the previous one has begun.
+    """
 
     name: str
     arguments: dict = field(default_factory=dict)
-    delay: Optional[int] = None
-    # Further words by which a pattern can name the step or its host, such as `@developer` and `@db`.
+    delay: int | None = None
+    # Further words by which a pattern can name the step or its host, such as `@developer` and
+    # `@db`.
     aliases: dict = field(default_factory=dict, compare=False)
 
     @classmethod
@@ -38,7 +41,9 @@ class Line:
         )
 
     def matches(self, pattern):
-        """Returns whether this line has the name and the values of `pattern`, in which `|` separates alternatives."""
+        """Returns whether this line has the name and the values of `pattern`, in which `|`
+        separates alternatives.
+        """
 
         def has(key, values):
             own = {self.arguments.get(key), *self.aliases.get(key, ())}
@@ -51,7 +56,10 @@ class Line:
 
 @dataclass
 class Script:
-    """Lines, and headers of the form `KEY: TEXT`. A key can be repeated. Comments begin with `#`."""
+    """Lines, and headers of the form `KEY: TEXT`.
+
+    A key can be repeated. Comments begin with `#`.
+    """
 
     lines: list = field(default_factory=list)
     headers: dict = field(default_factory=dict)
@@ -89,7 +97,10 @@ class Script:
 
 
 class Pattern:
-    """`A -> B`: the line B, at any time after A. `A & B`: both at once, in either order. Only the end can have `&`."""
+    """`A -> B`: the line B, at any time after A.
+
+    `A & B`: both at once, in either order. Only the end can have `&`.
+    """
 
     def __init__(self, text):
         *earlier, last = text.split(" -> ")

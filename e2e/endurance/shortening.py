@@ -8,7 +8,9 @@ from script import SETUP, Line, Script
 
 
 def kind(promise, text):
-    """Returns what two runs of one failure have in common: the promise, the first words, and the last step."""
+    """Returns what two runs of one failure have in common: the promise, the first words, and the
+    last step.
+    """
     words = re.sub(r"[\d.:]+", "", text.splitlines()[0]).split()
     return promise, words[:5], [word for word in words if word in STEPS][-1:]
 
@@ -50,7 +52,8 @@ def simpler(script):
 def shorten(script, first_failing):
     """Returns a script that no simplification keeps failing.
 
-    `first_failing(scripts)` returns the first of some scripts that fails as the original does, or None.
+    `first_failing(scripts)` returns the first of some scripts that fails as the original does, or
+    None.
     """
     while shorter := first_failing(list(simpler(script))):
         script = shorter

@@ -55,7 +55,8 @@ class Team:
             self.network.write(laptop, BACKUP_KEY, self.backup_key, "600")
         self.install_client(tools.orlop)
 
-        # The last commit, and the releases that have succeeded one after the other, as far as they are known.
+        # The last commit, and the releases that have succeeded one after the other, as far as they
+        # are known.
         self.project = Project(**script.setup("project")[0])
         self.releases = []
         self.project_lock = threading.Lock()
@@ -66,8 +67,8 @@ class Team:
         self.kept = None
         # Whether volumes can have replicas. A claim that has left the project keeps its own.
         self.has_had_replicas = self.project.replicas != "off"
-        # By claim: its replica in the last `orlop status`, the time until which that has all writes, and the former
-        # primary that has yet to report its kept file.
+        # By claim: its replica in the last `orlop status`, the time until which that has all
+        # writes, and the former primary that has yet to report its kept file.
         self.replicas = {}
         self.copied = {}
         self.diverged = {}
@@ -83,7 +84,8 @@ class Team:
         # Further checks that hold until a later step removes them, by name.
         self.invariants = {}
 
-        # The threads of the steps that run now, and whether there have been several since the last recovery.
+        # The threads of the steps that run now, and whether there have been several since the last
+        # recovery.
         self.active = set()
         self.is_disturbed = False
         self.activity = threading.Condition()
@@ -118,7 +120,8 @@ class Team:
             )
         with open(self.folder / "commands.log", "a") as log:
             log.write(
-                f"=== {process.started:.1f} to {now():.1f}: {result.command}: {result.status}\n{result.output}\n"
+                f"=== {process.started:.1f} to {now():.1f}: "
+                f"{result.command}: {result.status}\n{result.output}\n"
             )
         return result
 
@@ -129,7 +132,8 @@ class Team:
     def insist(self, action, is_fatal=True):
         """Returns the result of `action`, which runs commands that must succeed.
 
-        If another step has disturbed it, it may fail once, and is repeated when the cluster has recovered.
+        If another step has disturbed it, it may fail once, and is repeated when the cluster has
+        recovered.
         """
         result = action()
         if result.status != 0 and self.is_disturbed:
@@ -152,10 +156,12 @@ class Team:
     # === plans ===
 
     def read_plan(self, command, *projects, times=None, longest=math.inf, **options):
-        """Reads the plan of a command, and accepts the harm that it announces. Returns the result of the dry run.
+        """Reads the plan of a command, and accepts the harm that it announces.
 
-        `projects` have the names that the plan may use. With the `times` of a backup, only later writes are meant.
-        No interruption may last for more than `longest` seconds.
+        Returns the result of the dry run.
+
+        `projects` have the names that the plan may use. With the `times` of a backup, only later
+        writes are meant. No interruption may last for more than `longest` seconds.
         """
         result = self.attempt(f"{command} --dry-run -o json", **options)
         if result.status != 0:
@@ -173,7 +179,9 @@ class Team:
         return result
 
     def clients_of(self, entry, table, projects):
-        """Returns the clients that `table` has for the workload or the claim in an entry of a plan."""
+        """Returns the clients that `table` has for the workload or the claim in an entry of a
+        plan.
+        """
 
         def is_meant(service):
             names = [
@@ -209,7 +217,9 @@ class Team:
                 self.activity.notify_all()
 
     def wait_until_alone(self):
-        """Waits until the other steps have ended or wait here too, and the cluster has recovered from them."""
+        """Waits until the other steps have ended or wait here too, and the cluster has recovered
+        from them.
+        """
         with self.activity:
             self.active.discard(threading.current_thread())
             self.activity.notify_all()
@@ -231,9 +241,12 @@ class Team:
     # === preconditions ===
 
     def can_work(self):
-        """Returns whether the servers have a quorum, and releases do not have to wait for a host that is down."""
+        """Returns whether the servers have a quorum, and releases do not have to wait for a host
+        that is down.
+        """
         cluster = self.cluster
-        # The worker of the manifests is stopped before it is replaced, and a new image needs two nodes.
+        # The worker of the manifests is stopped before it is replaced, and a new image needs two
+        # nodes.
         waits = any(
             cluster.services_with_data(name, self.project)
             or name in cluster.placement["worker"]

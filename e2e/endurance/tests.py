@@ -181,5 +181,8 @@ class Checkers(unittest.TestCase):
         )
 
     def test_advice_is_found_without_placeholders(self):
-        text = "error: see `orlop why app/shop -n shop`, or `orlop drain NODE`\nFix:\n  orlop uncordon a\n"
+        text = (
+            "error: see `orlop why app/shop -n shop`, or `orlop drain NODE`\n"
+            "Fix:\n  orlop uncordon a\n"
+        )
         self.assertEqual(advice.commands(text), ["orlop why app/shop -n shop", "orlop uncordon a"])

@@ -18,7 +18,10 @@ def can_change(team, **_):
 
 
 def attempt(team, arguments):
-    """Runs `orlop env`, and returns its result. It has no dry run, so the plan that it prints excuses failed requests."""
+    """Runs `orlop env`, and returns its result.
+
+    It has no dry run, so the plan that it prints excuses failed requests.
+    """
     began = now()
     result = team.attempt(f"orlop env -p {NAME} {arguments}")
     for name, reason in re.findall(r"interruption of \w+/([^\s:]+)[^:]*: (.*)", result.output):

@@ -1,6 +1,13 @@
-"""Records which functions of an x86-64 executable run, with a breakpoint at each that is removed when it is hit."""
+"""Records which functions of an x86-64 executable run, with a breakpoint at each that is removed
+when it is hit.
+"""
 
-import ctypes, os, signal, struct, subprocess, sys
+import ctypes
+import os
+import signal
+import struct
+import subprocess
+import sys
 
 PTRACE_PEEKUSER, PTRACE_POKEUSER, PTRACE_CONT, PTRACE_SEIZE, PTRACE_LISTEN = 3, 6, 7, 0x4206, 0x4208
 EVENT_EXEC, EVENT_STOP = 4, 128

@@ -1,6 +1,9 @@
 """Selects patterns of a linker script that match the sections which ran, and few others."""
 
-import collections, itertools, os, re
+import collections
+import itertools
+import os
+import re
 
 # Bytes of unused code that are accepted to save one character of the script.
 BYTES_PER_CHARACTER = 10
@@ -9,7 +12,10 @@ Section = collections.namedtuple("Section", "address size crate name")
 
 
 def read_map(path):
-    """Returns the sections with code from libraries in a link map of lld. Their names lack the symbols' hashes."""
+    """Returns the sections with code from libraries in a link map of lld.
+
+    Their names lack the symbols' hashes.
+    """
     row = re.compile(r" *(\w+) +\w+ +(\w+) +\d+ +\S*/lib(\w+)-\w+\.rlib\(.*\):\((\.text\S*)\)$")
     with open(path) as file:
         return [
@@ -45,7 +51,9 @@ def select(sizes):
 
 
 def place(sections, used):
-    """Returns the statements that place the sections `used`, and those of `sections` that they leave out."""
+    """Returns the statements that place the sections `used`, and those of `sections` that they
+    leave out.
+    """
     crates = collections.defaultdict(list)
     for section in sections:
         crates[section.crate].append(section)

@@ -1,4 +1,6 @@
-"""`kr8s`: objects with methods, synchronous and asynchronous API, watch, wait, exec and port-forward."""
+"""`kr8s`: objects with methods, synchronous and asynchronous API, watch, wait, exec and
+port-forward.
+"""
 
 import asyncio
 import urllib.request
@@ -39,7 +41,8 @@ def server(name):
 def discovery():
     api = kr8s.api()
     assert kr8s.version()["major"] == "1"
-    # kr8s lists the API groups and then reads each one. Meanwhile, another script may delete a CRD and its group.
+    # kr8s lists the API groups and then reads each one. Meanwhile, another script may delete a CRD
+    # and its group.
     kinds = {resource["kind"] for resource in retried(api.api_resources)}
     assert {"Pod", "Deployment", "CustomResourceDefinition"} <= kinds
     assert api.whoami() == "kubernetes-admin"

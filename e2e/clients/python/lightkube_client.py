@@ -4,8 +4,8 @@ import asyncio
 
 from lightkube import ApiError, AsyncClient, Client, codecs
 from lightkube.generic_resource import create_namespaced_resource, load_in_cluster_generic_resources
-from lightkube.models.core_v1 import Container, PodSpec, PodTemplateSpec
 from lightkube.models.apps_v1 import DeploymentSpec
+from lightkube.models.core_v1 import Container, PodSpec, PodTemplateSpec
 from lightkube.models.meta_v1 import LabelSelector, ObjectMeta
 from lightkube.operators import in_, not_exists
 from lightkube.resources.apiextensions_v1 import CustomResourceDefinition
@@ -39,7 +39,7 @@ def objects():
     kube.patch(ConfigMap, "one", {"data": {"c": "3"}}, patch_type=PatchType.MERGE)
     kube.patch(ConfigMap, "one", [{"op": "remove", "path": "/data/c"}], patch_type=PatchType.JSON)
     assert kube.get(ConfigMap, "one").data == {"b": "2"}
-    for number in range(4):
+    for _number in range(4):
         kube.create(settings(None, {}, generateName="page-", labels={"page": "2"}))
     assert len(list(kube.list(ConfigMap, chunk_size=2, labels={"page": in_(["1", "2"])}))) == 5
     every = kube.list(ConfigMap)
@@ -118,7 +118,14 @@ spec:
     served: true
     storage: true
     subresources: {status: {}}
-    schema: {openAPIV3Schema: {type: object, properties: {spec: {type: object, properties: {side: {type: string, enum: [left, right], default: left}}}, status: {type: object, x-kubernetes-preserve-unknown-fields: true}}}}
+    schema:
+      openAPIV3Schema:
+        type: object
+        properties:
+          spec:
+            type: object
+            properties: {side: {type: string, enum: [left, right], default: left}}
+          status: {type: object, x-kubernetes-preserve-unknown-fields: true}
 """
     )[0]
     kube.create(crd)
@@ -149,7 +156,7 @@ def asynchronous_watch():
         client = AsyncClient(namespace=NAMESPACE)
         events = []
         await client.create(settings("watched", {}))
-        async for event, found in client.watch(
+        async for event, _found in client.watch(
             ConfigMap, fields={"metadata.name": "watched"}, server_timeout=TIMEOUT_SECONDS
         ):
             events.append(event)

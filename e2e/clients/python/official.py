@@ -1,16 +1,14 @@
-"""Official Python client (`kubernetes`): typed and dynamic API, watches, exec, leader election, custom resources."""
+"""Official Python client (`kubernetes`): typed and dynamic API, watches, exec, leader election,
+custom resources.
+"""
 
 import datetime
-import os
 import tempfile
 import threading
-import time
-import urllib.request
 import uuid
 
-from kubernetes import client, config, dynamic, utils, watch
-from kubernetes.client.rest import ApiException
-from kubernetes.dynamic.exceptions import ConflictError, NotFoundError, ResourceNotUniqueError
+from kubernetes import client, dynamic, utils, watch
+from kubernetes.dynamic.exceptions import ConflictError, NotFoundError
 from kubernetes.leaderelection import electionconfig, leaderelection
 from kubernetes.leaderelection.resourcelock.leaselock import LeaseLock
 from kubernetes.stream import portforward, stream
@@ -125,9 +123,10 @@ def workloads():
             ),
         ),
     )
-    ready = lambda n: (
-        apps.read_namespaced_deployment("server", NAMESPACE).status.ready_replicas == n
-    )
+
+    def ready(n):
+        return apps.read_namespaced_deployment("server", NAMESPACE).status.ready_replicas == n
+
     eventually(lambda: ready(1))
     scale = apps.read_namespaced_deployment_scale("server", NAMESPACE)
     assert scale.spec.replicas == 1 and scale.status.selector == "app=server", scale
@@ -136,11 +135,12 @@ def workloads():
     sets = apps.list_namespaced_replica_set(NAMESPACE, label_selector="app=server").items
     assert len(sets) == 1 and sets[0].metadata.owner_references[0].kind == "Deployment"
     slices = client.DiscoveryV1Api()
-    front = lambda: (
-        slices.list_namespaced_endpoint_slice(
+
+    def front():
+        return slices.list_namespaced_endpoint_slice(
             NAMESPACE, label_selector="kubernetes.io/service-name=front"
         ).items
-    )
+
     eventually(lambda: sum(len(one.endpoints or []) for one in front()) == 2)
 
 
@@ -487,7 +487,7 @@ def leader_election():
         {
             "spec": {
                 "holderIdentity": "another",
-                "renewTime": datetime.datetime.now(datetime.timezone.utc).isoformat(),
+                "renewTime": datetime.datetime.now(datetime.UTC).isoformat(),
             }
         },
     )

@@ -1,12 +1,13 @@
-"""An operator with `kopf`, and its test: creates, updates and deletes custom resources while the operator runs.
+"""An operator with `kopf`, and its test: creates, updates and deletes custom resources while the
+operator runs.
 
 The test starts this file with `kopf run`.
 """
 
-import os
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 import kopf
 from kubernetes import client
@@ -103,7 +104,7 @@ def crd(group, version, plural, kind, scope):
     }
 
 
-def test():
+def test(log):
     from steps import TIMEOUT_SECONDS, Steps, eventually
 
     steps = Steps("kopf")
@@ -113,12 +114,17 @@ def test():
         client.CustomObjectsApi(),
         client.ApiextensionsV1Api(),
     )
-    log = tempfile.NamedTemporaryFile("w+", suffix=".log")
     processes = []
     lamps = (GROUP, VERSION, namespace, PLURAL)
-    status = lambda: custom.get_namespaced_custom_object(*lamps, "a").get("status", {})
-    color = lambda: core.read_namespaced_config_map("a-child", namespace).data["color"]
-    log_contains = lambda words: words in open(log.name).read()
+
+    def status():
+        return custom.get_namespaced_custom_object(*lamps, "a").get("status", {})
+
+    def color():
+        return core.read_namespaced_config_map("a-child", namespace).data["color"]
+
+    def log_contains(words):
+        return words in Path(log.name).read_text()
 
     @steps.step
     def start():
@@ -167,9 +173,11 @@ def test():
 
     @steps.step
     def peered():
-        peers = lambda: custom.get_namespaced_custom_object(
-            "kopf.dev", "v1", namespace, "kopfpeerings", "lamps"
-        ).get("status")
+        def peers():
+            return custom.get_namespaced_custom_object(
+                "kopf.dev", "v1", namespace, "kopfpeerings", "lamps"
+            ).get("status")
+
         eventually(peers)
         assert all(peer["priority"] == 0 for peer in peers().values()), peers()
 
@@ -181,12 +189,15 @@ def test():
     def updated():
         custom.patch_namespaced_custom_object(*lamps, "a", {"spec": {"color": "blue"}})
         eventually(lambda: color() == "blue")
-        events = lambda: [
-            event.reason
-            for event in core.list_namespaced_event(
-                namespace, field_selector="involvedObject.name=a"
-            ).items
-        ]
+
+        def events():
+            return [
+                event.reason
+                for event in core.list_namespaced_event(
+                    namespace, field_selector="involvedObject.name=a"
+                ).items
+            ]
+
         eventually(lambda: "Recolored" in events())
 
     @steps.step
@@ -217,8 +228,8 @@ def test():
     @steps.step
     def stop():
         processes[0].terminate()
-        assert processes[0].wait(TIMEOUT_SECONDS) == 0, open(log.name).read()[-4000:]
-        assert not log_contains("Traceback"), open(log.name).read()[-4000:]
+        assert processes[0].wait(TIMEOUT_SECONDS) == 0, Path(log.name).read_text()[-4000:]
+        assert not log_contains("Traceback"), Path(log.name).read_text()[-4000:]
         for name in [f"{PLURAL}.{GROUP}", "kopfpeerings.kopf.dev", "clusterkopfpeerings.kopf.dev"]:
             extensions.delete_custom_resource_definition(name)
 
@@ -226,13 +237,14 @@ def test():
         for process in processes:
             process.kill()
         if steps.failed:
-            print(open(log.name).read()[-6000:])
+            print(Path(log.name).read_text()[-6000:])
 
     steps.run(stop_on_failure=True, finally_=clean_up)
 
 
 if __name__ == "__main__":
-    test()
+    with tempfile.NamedTemporaryFile("w+", suffix=".log") as operator_log:
+        test(operator_log)
 else:
     from kubernetes import config
 

@@ -1,4 +1,6 @@
-"""Common parts of the scripts: a namespace for each script, steps with a result, and waiting for conditions."""
+"""Common parts of the scripts: a namespace for each script, steps with a result, and waiting for
+conditions.
+"""
 
 import os
 import sys
@@ -34,7 +36,9 @@ def retried(call, timeout=TIMEOUT_SECONDS):
 
 
 def has_default_objects(core, namespace):
-    """Whether controllers have created the objects that pods need: default service account and CA certificate."""
+    """Whether controllers have created the objects that pods need: default service account and
+    CA certificate.
+    """
     accounts = core.list_namespaced_service_account(
         namespace, field_selector="metadata.name=default"
     )

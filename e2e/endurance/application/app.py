@@ -1,7 +1,8 @@
 """The team's application: `app.py serve`, `app.py work` and `app.py migrate`.
 
-It acknowledges a write only when that is on a disk. It stops gracefully, and connects to its databases again.
-release.json has the version of the code, its defect, and the migrations. The variable DEFECT replaces that defect.
+It acknowledges a write only when that is on a disk. It stops gracefully, and connects to its
+databases again. release.json has the version of the code, its defect, and the migrations. The
+variable DEFECT replaces that defect.
 """
 
 import contextlib
@@ -162,7 +163,10 @@ def work():
 
 
 def migrate():
-    """Applies the missing migrations. Each has several transactions, and counts how often it was begun."""
+    """Applies the missing migrations.
+
+    Each has several transactions, and counts how often it was begun.
+    """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     while True:
         with contextlib.suppress(psycopg2.OperationalError):
@@ -173,7 +177,8 @@ def migrate():
     execute(connection, "SELECT pg_advisory_lock(1)")
     execute(
         connection,
-        "CREATE TABLE IF NOT EXISTS migrations (version int PRIMARY KEY, attempts int, is_done bool)",
+        "CREATE TABLE IF NOT EXISTS migrations "
+        "(version int PRIMARY KEY, attempts int, is_done bool)",
     )
     done = execute(connection, "SELECT version FROM migrations WHERE is_done")
     for version, statements in enumerate(RELEASE["migrations"], 1):

@@ -1,1 +1,4 @@
-"""One checker for each promise. `check(team)` runs whenever the application has recovered from its steps."""
+"""One checker for each promise.
+
+`check(team)` runs whenever the application has recovered from its steps.
+"""

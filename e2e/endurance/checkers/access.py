@@ -73,7 +73,10 @@ class Identity:
         return works
 
     def works_on_open_connection(self):
-        """Returns whether the open connection is answered. Until the revocation, a lost one is opened again."""
+        """Returns whether the open connection is answered.
+
+        Until the revocation, a lost one is opened again.
+        """
         with self.lock:
             if not (self.connection and self.connection.sock):
                 if self.is_revoked:
@@ -111,7 +114,8 @@ def check(team):
             "a connection that was open": identity.works_on_open_connection,
         }
         for way, works in ways.items():
-            if not wait_until(lambda: not works(), max(0, time + REVOCATION_SECONDS - now())):
+            seconds = max(0, time + REVOCATION_SECONDS - now())
+            if not wait_until(lambda works=works: not works(), seconds):
                 team.history.fail(
                     "Access", f"after {how}, {identity.name} still reads {identity.path} on {way}"
                 )

@@ -1,16 +1,22 @@
-"""Advice: a command in a message works as printed. Steps that follow advice also check that it helps."""
+"""Advice: a command in a message works as printed.
+
+Steps that follow advice also check that it helps.
+"""
 
 import re
 
-# A command in backquotes, or at the end of a line that has nothing else but a label. `Cluster: orlop (URL)` names a context.
+# A command in backquotes, or at the end of a line that has nothing else but a label.
+# `Cluster: orlop (URL)` names a context.
 COMMAND = re.compile(r"`((?:sudo )?orlop [^`]+)`|^\s*(?:\w+: )?((?:sudo )?orlop [^(].*)$", re.M)
 # Words that the reader has to replace, such as NODE or <name>.
 PLACEHOLDER = re.compile(r'(?<![\w"/.-])[A-Z]{2,}(?![\w"])|<\w+>|…|\.\.\.')
 # These commands change nothing, so they are run whenever a message advises them.
 READERS = re.compile(
-    r"orlop (why|status|get|describe|logs|rollout (status|history)|compose (ps|logs)|\w+ (ls|list))\b"
+    r"orlop (why|status|get|describe|logs|rollout (status|history)"
+    r"|compose (ps|logs)|\w+ (ls|list))\b"
 )
-# Errors of a correct command that is run some time after its message, or that reports a failure as it should.
+# Errors of a correct command that is run some time after its message, or that reports a failure as
+# it should.
 STATE_ERRORS = re.compile(r"not found|has failed|is not ready")
 USAGE_ERROR = 2
 # With these functions, the shell only lets each `orlop` of a command line parse its arguments.
@@ -29,7 +35,10 @@ def is_reader(command):
 
 
 def follow(team, text):
-    """Runs the first command of a text that changes something, which must succeed. Returns it, or None."""
+    """Runs the first command of a text that changes something, which must succeed.
+
+    Returns it, or None.
+    """
     command = next((command for command in commands(text) if not is_reader(command)), None)
     if command:
         # There is no terminal at which the question of --fix could be answered.
@@ -52,7 +61,10 @@ def is_refused(result):
 
 
 def check(team):
-    """Tries the commands in all messages since the last check. Those that change something only have to parse."""
+    """Tries the commands in all messages since the last check.
+
+    Those that change something only have to parse.
+    """
     if not team.cluster.has_quorum():
         return
 

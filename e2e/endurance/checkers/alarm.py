@@ -1,12 +1,16 @@
-"""Alarm: what the test has broken sends an alert, nothing else does, and a sound cluster is green."""
+"""Alarm: what the test has broken sends an alert, nothing else does, and a sound cluster is
+green.
+"""
 
 import re
 
 from history import now, wait_until
 
-# The delay of the alerts, two rounds of 30 seconds, and the time to notice a failure and to elect a leader.
+# The delay of the alerts, two rounds of 30 seconds, and the time to notice a failure and to elect a
+# leader.
 ALERT_SECONDS = 110
-# Time for which a problem may be reported after it has ended. Failures of a gateway count for a minute.
+# Time for which a problem may be reported after it has ended. Failures of a gateway count for a
+# minute.
 AFTERMATH_SECONDS = 90
 
 
@@ -17,7 +21,10 @@ def firing(team):
 
 
 def expect_alert(team, since, pattern, problem):
-    """Waits for an alert after `since` whose text matches. Returns it, or None after recording the failure."""
+    """Waits for an alert after `since` whose text matches.
+
+    Returns it, or None after recording the failure.
+    """
 
     def find():
         # An alert that has not ended since an earlier problem is not sent again.
@@ -76,7 +83,9 @@ def check(team):
 
 
 def check_at_end(team):
-    """Checks that the status is green once the last problem is over, and that each alert then ends."""
+    """Checks that the status is green once the last problem is over, and that each alert then
+    ends.
+    """
     if team.history.has_lasting_problem() or not expect_green(team, AFTERMATH_SECONDS + 30):
         return
 

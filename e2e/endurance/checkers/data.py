@@ -1,4 +1,6 @@
-"""Data: no acknowledged write is lost unannounced, no migration is cut short, and no database runs twice."""
+"""Data: no acknowledged write is lost unannounced, no migration is cut short, and no database
+runs twice.
+"""
 
 import os
 import threading
@@ -15,7 +17,9 @@ WATCH_INTERVAL = 0.5
 
 @dataclass
 class Contents:
-    """What a copy of the volumes has: at least the `numbers` of each client, and no write that began after `end`."""
+    """What a copy of the volumes has: at least the `numbers` of each client, and no write that
+    began after `end`.
+    """
 
     numbers: dict
     end: float
@@ -37,7 +41,9 @@ def check(team):
 
 
 def lost_writes(writes, present, losses):
-    """Returns the acknowledged writes whose numbers are not present, and that none of the losses covers."""
+    """Returns the acknowledged writes whose numbers are not present, and that none of the losses
+    covers.
+    """
 
     def is_covered(write):
         return any(loss.since <= write.end and write.start <= loss.until for loss in losses)
@@ -55,13 +61,17 @@ def read_numbers(team):
 
 
 def differences(contents, client, writes, present, until):
-    """Returns the numbers that restored data lacks, and those that it has of the time from its copy to `until`."""
+    """Returns the numbers that restored data lacks, and those that it has of the time from its
+    copy to `until`.
+    """
     later = {write.number for write in writes if contents.end < write.start and write.end < until}
     return sorted(contents.numbers[client] - present), sorted(later & present)
 
 
 def check_restored(team, contents, present, until, result):
-    """Compares the numbers that are `present` with `contents`, after a restore that has begun at `until`."""
+    """Compares the numbers that are `present` with `contents`, after a restore that has begun at
+    `until`.
+    """
     for client, numbers in present.items():
         missing, later = differences(contents, client, team.clients.writes[client], numbers, until)
         if missing:
@@ -82,7 +92,10 @@ def check_restored(team, contents, present, until, result):
 
 
 def check_site_restored(team, contents, until, result):
-    """Like `check_restored`, with what the site has, which it returns. What has come back must stay from now on."""
+    """Like `check_restored`, with what the site has, which it returns.
+
+    What has come back must stay from now on.
+    """
     team.history.end_losses()
     team.wait_for_clients()
     present = read_numbers(team)
@@ -93,7 +106,10 @@ def check_site_restored(team, contents, until, result):
 
 
 def check_writes(team, client):
-    """Compares what a client has written with what the site has. Each missing write is judged once."""
+    """Compares what a client has written with what the site has.
+
+    Each missing write is judged once.
+    """
     history = team.history
     judged = team.notes.setdefault(f"missing {client}", set())
     writes = list(team.clients.writes[client])
@@ -114,7 +130,9 @@ def check_writes(team, client):
 
 
 def check_migrations(team):
-    """A migration may only have been begun twice if the database, or the host of the migration, was taken away."""
+    """A migration may only have been begun twice if the database, or the host of the migration,
+    was taken away.
+    """
     judged = team.notes.setdefault("migrations", {})
     since = team.notes.get("migrations checked", 0)
     team.notes["migrations checked"] = now()
@@ -150,7 +168,9 @@ def check_images(team):
 
 
 def watch_writers(team):
-    """Starts a thread that looks, as `ps` on each host does, for two database servers in one directory."""
+    """Starts a thread that looks, as `ps` on each host does, for two database servers in one
+    directory.
+    """
 
     def watch():
         while not team.clients.stopped.is_set():
@@ -168,7 +188,10 @@ def watch_writers(team):
 
 
 def database_servers(root):
-    """Yields the name and the working directory of each database server of a host. Each is process 1 of a container."""
+    """Yields the name and the working directory of each database server of a host.
+
+    Each is process 1 of a container.
+    """
     try:
         pids = [name for name in os.listdir(f"{root}/proc") if name.isdigit()]
     except OSError:  # The host is off.

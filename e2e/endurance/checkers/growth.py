@@ -1,12 +1,16 @@
-"""Growth: objects, disks and memory stay within bounds that do not depend on the number of steps."""
+"""Growth: objects, disks and memory stay within bounds that do not depend on the number of
+steps.
+"""
 
 import json
 from collections import Counter
 
 from project import NAME
 
-# An App keeps 10 revisions, and each of its 6 workloads 10 ReplicaSets or ControllerRevisions besides the present one.
-# Each revision can have a Secret for each workload, and one with its variables. Two more outlast the App.
+# An App keeps 10 revisions, and each of its 6 workloads 10 ReplicaSets or ControllerRevisions
+# besides the present one.
+# Each revision can have a Secret for each workload, and one with its variables. Two more outlast
+# the App.
 MAX_OBJECTS = {
     "Build": 20,
     "ConfigMap": 15,
@@ -20,7 +24,8 @@ MAX_OBJECTS = {
 MAX_OBJECT_KIB = 256
 # The images of the application, two copies of the large table, and what the volumes keep allocated.
 MAX_DISK_MIB = 3300
-# A host has each volume once, as the primary or as the replica. A replica also stages the blocks that it receives.
+# A host has each volume once, as the primary or as the replica. A replica also stages the blocks
+# that it receives.
 STAGING_MIB = 300
 MAX_MEMORY_MIB = 400
 # The share of its disk that the archive of logs may use.
@@ -45,7 +50,8 @@ def check(team):
             if len(json.dumps(item)) > MAX_OBJECT_KIB * 1024:
                 fail(
                     "Growth",
-                    f"{item['kind']} {item['metadata']['name']} is larger than {MAX_OBJECT_KIB} KiB",
+                    f"{item['kind']} {item['metadata']['name']} "
+                    f"is larger than {MAX_OBJECT_KIB} KiB",
                 )
 
     max_disk = MAX_DISK_MIB + (STAGING_MIB if team.replicas else 0)

@@ -1,4 +1,6 @@
-"""Uptime: a request fails only in an outage that a plan has announced, or within the bounds of a fault."""
+"""Uptime: a request fails only in an outage that a plan has announced, or within the bounds of a
+fault.
+"""
 
 import itertools
 

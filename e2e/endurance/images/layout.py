@@ -20,7 +20,9 @@ class Layout:
         (directory / "blobs/sha256").mkdir(parents=True)
 
     def add_layer(self, root, paths):
-        """Stores these paths, which are relative to `root`, as a layer, and returns its descriptor."""
+        """Stores these paths, which are relative to `root`, as a layer, and returns its
+        descriptor.
+        """
         archive = io.BytesIO()
         with tarfile.open(fileobj=archive, mode="w", format=tarfile.GNU_FORMAT) as tar:
             for path in sorted(paths):
@@ -28,7 +30,10 @@ class Layout:
         return self._add_blob("layer.v1.tar", archive.getbuffer())
 
     def add_image(self, name, layers, container):
-        """Stores the image REPOSITORY:TAG. `container` is the field `config` of its configuration."""
+        """Stores the image REPOSITORY:TAG.
+
+        `container` is the field `config` of its configuration.
+        """
         config = {
             "architecture": self.architecture,
             "os": "linux",

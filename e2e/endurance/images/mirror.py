@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""Serves an OCI image layout as a registry for pulls, with the repository names of Docker Hub: library/NAME.
+"""Serves an OCI image layout as a registry for pulls, with the repository names of Docker Hub:
+library/NAME.
 
     mirror.py LAYOUT ADDRESS:PORT [CERTIFICATE KEY]
 
-Uses plain HTTP, or HTTPS with a certificate and its key (PEM). Prints a line when it listens, and logs to stderr.
-`PUT /tags/NAME:TAG` with another NAME:TAG as its body gives the first the image of the second.
+Uses plain HTTP, or HTTPS with a certificate and its key (PEM). Prints a line when it listens, and
+logs to stderr. `PUT /tags/NAME:TAG` with another NAME:TAG as its body gives the first the image of
+the second.
 """
 
 import http.server
@@ -16,12 +18,16 @@ import ssl
 import sys
 from pathlib import Path
 
+# The imports below must leave no files of root in the checkout.
+# ruff: noqa: E402
 sys.dont_write_bytecode = True
 from layout import NAME_ANNOTATION
 
 
 def load_routes(layout):
-    """Returns the descriptor and the open file of each manifest and blob, by the path of its URL."""
+    """Returns the descriptor and the open file of each manifest and blob, by the path of its
+    URL.
+    """
 
     def entry(descriptor):
         # An open file remains readable when `make` replaces the layout.
@@ -139,7 +145,8 @@ def main(layout, address, *certificate_and_key):
     if certificate_and_key:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(*certificate_and_key)
-        # The thread of a connection does the handshake, so that a slow client does not block the others.
+        # The thread of a connection does the handshake, so that a slow client does not block the
+        # others.
         server.socket = context.wrap_socket(
             server.socket, server_side=True, do_handshake_on_connect=False
         )

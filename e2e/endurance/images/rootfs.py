@@ -1,4 +1,6 @@
-"""Extracts packages of Debian and conda-forge into one directory tree, and selects the files of a layer from it."""
+"""Extracts packages of Debian and conda-forge into one directory tree, and selects the files of
+a layer from it.
+"""
 
 import fnmatch
 import os
@@ -12,11 +14,15 @@ APT_SOURCE = (
     "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] "
     "http://deb.debian.org/debian bookworm main\n"
 )
-# Replaces the state, the sources and the hooks of the host. Its other settings, such as a proxy, apply.
+# Replaces the state, the sources and the hooks of the host. Its other settings, such as a proxy,
+# apply.
 APT_CONFIG = """
-Dir::State "{0}"; Dir::State::status "/dev/null"; Dir::Cache "{0}"; Dir::Cache::pkgcache "pkgcache.bin";
-Dir::Etc::sourcelist "{0}/sources.list"; Dir::Etc::sourceparts "/dev/null"; Dir::Etc::preferencesparts "/dev/null";
-Acquire::Languages "none"; Acquire::GzipIndexes "false"; Acquire::Retries "3"; APT::Sandbox::User "root";
+Dir::State "{0}"; Dir::State::status "/dev/null";
+Dir::Cache "{0}"; Dir::Cache::pkgcache "pkgcache.bin";
+Dir::Etc::sourcelist "{0}/sources.list"; Dir::Etc::sourceparts "/dev/null";
+Dir::Etc::preferencesparts "/dev/null";
+Acquire::Languages "none"; Acquire::GzipIndexes "false"; Acquire::Retries "3";
+APT::Sandbox::User "root";
 #clear APT::Update::Post-Invoke;
 #clear APT::Update::Post-Invoke-Success;
 #clear Acquire::IndexTargets::deb::DEP-11;
@@ -30,7 +36,9 @@ def output(*command, **options):
 
 
 def extract_debian(root, state, packages):
-    """Extracts packages and the libraries that they depend on, without configuring them. `state` is for apt.
+    """Extracts packages and the libraries that they depend on, without configuring them.
+
+    `state` is for apt.
 
     Returns the paths of each package's files, relative to `root`.
     """
@@ -80,7 +88,8 @@ def extract_conda(root, prefix, package):
         package,
     )
 
-    # Programs contain the directory in which they were installed. Padding keeps the offsets in the file.
+    # Programs contain the directory in which they were installed. Padding keeps the offsets in the
+    # file.
     def relocate(string):
         return string[0].replace(bytes(root), b"").ljust(len(string[0]), b"\0")
 
@@ -98,7 +107,8 @@ def extract_conda(root, prefix, package):
 
 
 def select(root, patterns, excluded=()):
-    """Returns the paths that match glob patterns, with their link targets, shared libraries and parent directories.
+    """Returns the paths that match glob patterns, with their link targets, shared libraries and
+    parent directories.
 
     All paths are relative to `root`. In the patterns of `excluded`, `*` also matches `/`.
     """

@@ -1,4 +1,6 @@
-"""A host asks for a reboot, and the team lets the cluster do that. Only this host reboots, and sends no alert."""
+"""A host asks for a reboot, and the team lets the cluster do that. Only this host reboots, and
+sends no alert.
+"""
 
 import re
 

@@ -1,4 +1,6 @@
-"""Changes a setting with `orlop backup enable`. A cluster that has flags or no schedule changes over to it."""
+"""Changes a setting with `orlop backup enable`. A cluster that has flags or no schedule changes
+over to it.
+"""
 
 import backups
 from history import wait_until

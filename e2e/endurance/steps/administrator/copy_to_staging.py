@@ -1,4 +1,6 @@
-"""Makes a staging copy from the last backup, destroys its data, and deletes it. Production must notice nothing."""
+"""Makes a staging copy from the last backup, destroys its data, and deletes it. Production must
+notice nothing.
+"""
 
 import backups
 from project import NAME

@@ -19,10 +19,8 @@ def run(team, host):
     if result.status != 0 and not team.is_disturbed:
         team.history.fail("Result", f"nothing is in its way, but {result}")
     elif not team.is_disturbed:
-        if left := [
-            pod["metadata"]["name"]
-            for pod in team.cluster.pods()
-            if pod["spec"].get("nodeName") == host
-        ]:
+        pods = team.cluster.pods()
+        left = [pod["metadata"]["name"] for pod in pods if pod["spec"].get("nodeName") == host]
+        if left:
             team.history.fail("Result", f"{', '.join(left)} still run on {host}, although {result}")
     team.run(f"orlop uncordon {host}")

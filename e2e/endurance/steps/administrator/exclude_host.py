@@ -1,4 +1,6 @@
-"""Turns off a host that was broken into, uses the replicas of its volumes, and excludes it. Its keys must be useless."""
+"""Turns off a host that was broken into, uses the replicas of its volumes, and excludes it. Its
+keys must be useless.
+"""
 
 import faults
 import operations

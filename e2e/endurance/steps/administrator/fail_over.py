@@ -1,4 +1,6 @@
-"""Moves the volumes of the host that is off to their replicas, with the command that is advised. It may return later."""
+"""Moves the volumes of the host that is off to their replicas, with the command that is advised.
+It may return later.
+"""
 
 import faults
 import replicas

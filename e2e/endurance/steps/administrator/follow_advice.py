@@ -40,11 +40,14 @@ def run(team, mistake):
 
     alert = alarm.expect_alert(team, since, rf"/{name}\b", f"{name} is broken ({mistake})")
     followed = alert and advice.follow(team, alert["text"])
-    if followed and "Fix (a guess)" not in alert["text"]:
-        if not wait_until(
+    if (
+        followed
+        and "Fix (a guess)" not in alert["text"]
+        and not wait_until(
             lambda: team.cluster.ask(f"why {target}")["verdict"] != "Broken", 60, interval=3
-        ):
-            team.history.fail(
-                "Advice", f"`{followed}` has not helped\nIt was advised by: {alert['text']}"
-            )
+        )
+    ):
+        team.history.fail(
+            "Advice", f"`{followed}` has not helped\nIt was advised by: {alert['text']}"
+        )
     team.run("orlop replace -f before.yaml")

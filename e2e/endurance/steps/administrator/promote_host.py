@@ -19,7 +19,8 @@ def run(team, host):
     # Its gateway stops too.
     cluster.update_dns(without=host)
 
-    # The drain of `node add` refuses pods with an emptyDir. A node that was drained by hand stays cordoned.
+    # The drain of `node add` refuses pods with an emptyDir. A node that was drained by hand stays
+    # cordoned.
     operations.allow_eviction(team, host)
     team.run(f"orlop drain {host} --ignore-daemonsets --delete-emptydir-data --timeout 2m")
     cluster.write_settings(host, team.has_backup_flags)

@@ -1,4 +1,6 @@
-"""Uses the files again that a restore in place has kept, or deletes them, with the command that it has printed."""
+"""Uses the files again that a restore in place has kept, or deletes them, with the command that
+it has printed.
+"""
 
 import backups
 from project import HAS_DATA_OF, NEEDED_BY
@@ -22,7 +24,8 @@ def run(team, action):
     if action == "delete":
         return backups.delete_kept_files(team)
 
-    # The command has no plan. It concerns the claims that it names, and `replace_data` knows what they must have.
+    # The command has no plan. It concerns the claims that it names, and `replace_data` knows what
+    # they must have.
     kept = team.kept
     for word in kept.command.split():
         reason = f"{word} gets its kept file"

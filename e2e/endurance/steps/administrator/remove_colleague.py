@@ -1,4 +1,6 @@
-"""Gives a colleague access, and takes it away in the way that is documented for these credentials."""
+"""Gives a colleague access, and takes it away in the way that is documented for these
+credentials.
+"""
 
 import operations
 from checkers.access import Identity
@@ -21,7 +23,8 @@ def precondition(team, credentials):
 def with_token(team, name):
     team.run(f"orlop create serviceaccount {name} -n {NAME}")
     team.run(
-        f"orlop create rolebinding {name} -n {NAME} --clusterrole edit --serviceaccount {NAME}:{name}"
+        f"orlop create rolebinding {name} -n {NAME} --clusterrole edit "
+        f"--serviceaccount {NAME}:{name}"
     )
     token = team.run(f"orlop create token {name} -n {NAME} --duration 8000h").stdout.strip()
     identity = Identity(team, f"the service account {name}", SECRETS, token=token)
@@ -51,7 +54,8 @@ def with_admin_kubeconfig(team, name):
 
 def with_login(team, name):
     team.run(
-        f"orlop login root@{team.network.public[team.cluster.entry]} --name {name} --kubeconfig {name}.kubeconfig"
+        f"orlop login root@{team.network.public[team.cluster.entry]} "
+        f"--name {name} --kubeconfig {name}.kubeconfig"
     )
     kubeconfig = team.run(f"cat {name}.kubeconfig && rm {name}.kubeconfig").stdout
     identity = Identity.of_kubeconfig(team, f"the login {name}", SECRETS, kubeconfig)

@@ -1,4 +1,6 @@
-"""Moves the volumes of a running host, and removes it. A copy of its keys must be useless afterwards."""
+"""Moves the volumes of a running host, and removes it. A copy of its keys must be useless
+afterwards.
+"""
 
 import faults
 import operations

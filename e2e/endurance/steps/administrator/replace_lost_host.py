@@ -1,4 +1,6 @@
-"""Gives up the host that is off: uses replicas or backups of its volumes, as `orlop why` advises, and removes it."""
+"""Gives up the host that is off: uses replicas or backups of its volumes, as `orlop why`
+advises, and removes it.
+"""
 
 import backups
 import operations
@@ -49,7 +51,8 @@ def run(team):
     if replicas.usable(team, host):
         replicas.fail_over(team, host, unreplicated(team, host))
     if cluster.claims_on(host):
-        # The command takes the newest backup, which has at least the writes of the last one that the test knows.
+        # The command takes the newest backup, which has at least the writes of the last one that
+        # the test knows.
         team.run_with_plan(advised_command(team, host), times=team.backups[-1].times)
         team.history.end_losses()
     team.run_with_plan(f"orlop node remove {host} --dead")

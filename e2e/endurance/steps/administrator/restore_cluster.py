@@ -1,4 +1,6 @@
-"""All hosts and the laptop are destroyed after a backup. A new laptop restores the cluster on new hosts."""
+"""All hosts and the laptop are destroyed after a backup. A new laptop restores the cluster on
+new hosts.
+"""
 
 import re
 import time

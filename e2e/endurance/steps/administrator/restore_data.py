@@ -1,4 +1,6 @@
-"""Gives the App the data of the last backup in place. With `interrupt`, presses Ctrl-C, and repeats the command."""
+"""Gives the App the data of the last backup in place. With `interrupt`, presses Ctrl-C, and
+repeats the command.
+"""
 
 import time
 

@@ -1,4 +1,6 @@
-"""Restores a backup on a spare host to see whether it works. The copy runs until the next `end-restore-test`."""
+"""Restores a backup on a spare host to see whether it works. The copy runs until the next
+`end-restore-test`.
+"""
 
 import json
 import shlex
@@ -87,7 +89,9 @@ def restore_cluster(team):
 
 
 def check_nodes(team):
-    """A node that obeys the copy stops its pods and deletes its volumes when somebody tidies up there."""
+    """A node that obeys the copy stops its pods and deletes its volumes when somebody tidies up
+    there.
+    """
     result = team.network.run(SPARE, "orlop get --raw /orlop/v1/heartbeats")
     if result.status == 0:
         senders = [heartbeat["node"] for heartbeat in json.loads(result.stdout)["items"]]

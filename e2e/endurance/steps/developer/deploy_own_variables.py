@@ -1,4 +1,6 @@
-"""A colleague deploys with an own `.env`. That needs a confirmation, and has no effect once the cluster has the value."""
+"""A colleague deploys with an own `.env`. That needs a confirmation, and has no effect once the
+cluster has the value.
+"""
 
 import variables
 

@@ -1,4 +1,6 @@
-"""CI deploys a preview, and its login is revoked. The preview must expire, leave nothing, and spare production."""
+"""CI deploys a preview, and its login is revoked. The preview must expire, leave nothing, and
+spare production.
+"""
 
 import itertools
 import json

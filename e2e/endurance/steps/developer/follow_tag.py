@@ -1,4 +1,6 @@
-"""Adds a service that follows a tag, which gets a broken image and then a good one. No other pod may be replaced."""
+"""Adds a service that follows a tag, which gets a broken image and then a good one. No other pod
+may be replaced.
+"""
 
 import itertools
 from dataclasses import replace

@@ -1,4 +1,6 @@
-"""Deploys code whose build needs more memory than a host has. The build may fail, but nothing else."""
+"""Deploys code whose build needs more memory than a host has. The build may fail, but nothing
+else.
+"""
 
 from dataclasses import replace
 

@@ -1,4 +1,6 @@
-"""Sets a variable in the cluster, may then set one that breaks the release, and removes the first again."""
+"""Sets a variable in the cluster, may then set one that breaks the release, and removes the
+first again.
+"""
 
 import variables
 

@@ -1,4 +1,6 @@
-"""The storage loses the directory of the backups for some minutes. Scheduled backups fail, which needs an alert."""
+"""The storage loses the directory of the backups for some minutes. Scheduled backups fail, which
+needs an alert.
+"""
 
 import backups
 from checkers import alarm

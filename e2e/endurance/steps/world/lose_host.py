@@ -1,4 +1,6 @@
-"""A host loses power and stays off, until it returns or is replaced. Its replicas may have fallen behind before."""
+"""A host loses power and stays off, until it returns or is replaced. Its replicas may have
+fallen behind before.
+"""
 
 import time
 

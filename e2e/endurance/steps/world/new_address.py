@@ -1,4 +1,6 @@
-"""A host gets another public address. The team changes the DNS, and the kubeconfig if it knows no other server."""
+"""A host gets another public address. The team changes the DNS, and the kubeconfig if it knows
+no other server.
+"""
 
 import faults
 import operations
@@ -31,7 +33,8 @@ def run(team, host):
 
     faults.regain(team, host)
     cluster.update_dns()
-    # Orlop restarts when it notices another address, so the host can seem to have recovered before that.
+    # Orlop restarts when it notices another address, so the host can seem to have recovered before
+    # that.
     wait_until(lambda: network.private[host] in addresses(cluster, host), 30)
     team.wait_until_alone()
     if host == cluster.entry and not operations.other_server(team, host):

@@ -1,4 +1,6 @@
-"""A host that was given up and removed starts again. It must not become part of the cluster, or do harm."""
+"""A host that was given up and removed starts again. It must not become part of the cluster, or
+do harm.
+"""
 
 import time
 
@@ -37,7 +39,8 @@ def follow_alert(team, host):
     team.history.add_problem(f"the removed server {host.name} runs")
     alert = wait_until(find, alarm.ALERT_SECONDS)
 
-    # One that has learned of its removal forgets it when it restarts, and alerts when a later step cuts it off.
+    # One that has learned of its removal forgets it when it restarts, and alerts when a later step
+    # cuts it off.
     host.is_up = False
     team.network.lab("power", host.name, "off")
     if alert:
