@@ -95,7 +95,7 @@ impl Load {
         })
     }
 
-    /// Writes more data than fits on a [`SmallDisk`](super::three_servers::SmallDisk).
+    /// Writes more data than fits on the disk of [`ThreeServers::move_to_small_disk`].
     ///
     /// # Errors
     /// If the writes do not succeed in time.
