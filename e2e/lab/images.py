@@ -14,7 +14,7 @@ import json
 import platform
 import tarfile
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,13 @@ from lab.commands import run
 # Name of `busybox()`. The nodes of each test cluster have this image.
 BOX = "box:1"
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
+
+INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
+MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
+CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
+LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
+# Holds the tag of an image in the index of an OCI image layout.
+NAME_ANNOTATION = "org.opencontainers.image.ref.name"
 
 # A member of a tar archive, with its content.
 Entry = tuple[tarfile.TarInfo, bytes]
@@ -69,8 +76,32 @@ def layer(*entries: Entry) -> bytes:
     return archive.getvalue()
 
 
+def layer_from_disk(root: Path, paths: Iterable[Path], preserve: bool = False) -> bytes:
+    """Returns a layer with exactly these paths, which are relative to `root`.
+
+    With `preserve`, the files keep their owners and times. Otherwise they belong to root.
+    """
+
+    def normalize(header: tarfile.TarInfo) -> tarfile.TarInfo:
+        # The names come from the users of the host, not from the users of the image.
+        header.uname = header.gname = ""
+        if not preserve:
+            header.uid = header.gid = header.mtime = 0
+        return header
+
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w", format=tarfile.GNU_FORMAT) as tar:
+        for path in sorted(paths):
+            tar.add(root / path, str(path), recursive=False, filter=normalize)
+    return archive.getvalue()
+
+
 def digest(data: bytes) -> str:
     return "sha256:" + hashlib.sha256(data).hexdigest()
+
+
+def _descriptor(media_type: str, blob: bytes) -> dict[str, Any]:
+    return {"mediaType": media_type, "digest": digest(blob), "size": len(blob)}
 
 
 @dataclasses.dataclass
@@ -81,20 +112,36 @@ class Image:
     layers: list[bytes] = dataclasses.field(repr=False)
     config: dict[str, Any]
     architecture: str = ARCHITECTURE
+    # A time in the format of RFC 3339. With it, the image also has a history.
+    created: str | None = None
 
     def config_blob(self) -> bytes:
-        document = {
+        document: dict[str, Any] = {
             "architecture": self.architecture,
             "os": "linux",
             "config": self.config,
             "rootfs": {"type": "layers", "diff_ids": [digest(data) for data in self.layers]},
         }
+        if self.created:
+            document["created"] = self.created
+            document["history"] = [{"created": self.created} for _ in self.layers]
         return json.dumps(document).encode()
 
-    def write(self, path: Path) -> Path:
+    def manifest(self) -> bytes:
+        """Returns the OCI manifest, as a registry serves it."""
+        document = {
+            "schemaVersion": 2,
+            "mediaType": MANIFEST_TYPE,
+            "config": _descriptor(CONFIG_TYPE, self.config_blob()),
+            "layers": [_descriptor(LAYER_TYPE, data) for data in self.layers],
+        }
+        return json.dumps(document).encode()
+
+    def write(self, path: Path, *other_tags: str) -> Path:
         """Writes the image in the format of `docker save`, and returns the path."""
         layers = {f"layer-{index}.tar": data for index, data in enumerate(self.layers)}
-        manifest = [{"Config": "config.json", "RepoTags": [self.tag], "Layers": list(layers)}]
+        tags = [self.tag, *other_tags]
+        manifest = [{"Config": "config.json", "RepoTags": tags, "Layers": list(layers)}]
         archive = layer(
             file("config.json", self.config_blob()),
             file("manifest.json", json.dumps(manifest)),
@@ -108,6 +155,25 @@ class Image:
         """Yields a temporary file with the image."""
         with tempfile.TemporaryDirectory() as folder:
             yield self.write(Path(folder) / "image.tar")
+
+
+def write_layout(folder: Path, images: Iterable[Image]) -> Path:
+    """Writes an OCI image layout to a new folder, and returns the folder."""
+    blobs = folder / "blobs/sha256"
+    blobs.mkdir(parents=True)
+
+    descriptors = []
+    for image in images:
+        manifest = image.manifest()
+        for blob in (manifest, image.config_blob(), *image.layers):
+            (blobs / digest(blob).removeprefix("sha256:")).write_bytes(blob)
+        annotations = {NAME_ANNOTATION: image.tag}
+        descriptors.append({**_descriptor(MANIFEST_TYPE, manifest), "annotations": annotations})
+
+    index = {"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": descriptors}
+    (folder / "index.json").write_text(json.dumps(index, indent=2))
+    (folder / "oci-layout").write_text(json.dumps({"imageLayoutVersion": "1.0.0"}))
+    return folder
 
 
 def busybox(tag: str = BOX, *layers: bytes, **config: Any) -> Image:

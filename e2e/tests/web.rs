@@ -11,7 +11,7 @@ use e2e::harness::{self, Test, Threads};
 use e2e::{binary, netns};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use preconditions::{BUSYBOX, CHROMIUM, NODE, PLAYWRIGHT, programs};
+use preconditions::{BUSYBOX, CHROMIUM, NODE, PLAYWRIGHT, PYTHON, programs};
 use serde_json::{Value, json};
 
 /// Folder of the scripts.
@@ -47,7 +47,7 @@ fn tests(folder: &str) -> Result<Vec<Test>> {
     let test = |script: PathBuf| {
         let name = script.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let needs: &[_] = match folder {
-            "long" => &[NODE, CHROMIUM, PLAYWRIGHT, BUSYBOX],
+            "long" => &[NODE, CHROMIUM, PLAYWRIGHT, BUSYBOX, PYTHON],
             _ => &[NODE, CHROMIUM, PLAYWRIGHT],
         };
         harness::test(&name, needs, move || run(&script))

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { createHash } from "node:crypto";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
+import { fileURLToPath } from "node:url";
 import { TIMEOUT, apply, eventually, orlop } from "./cluster.js";
 
 export const HOST = "shop.example.com";
@@ -37,23 +37,13 @@ volumes:
 /** Loads the statically linked busybox of this host as the image box:1. */
 async function loadImage() {
   const commands = `
-    rm -rf image && mkdir -p image/root/bin && cd image
-    cp "$(command -v busybox)" root/bin
-    for name in sh cat echo httpd sync; do ln -s busybox root/bin/$name; done
-    tar -cf layer.tar -C root bin`;
+    rm -rf image && mkdir -p image/bin
+    cp "$(command -v busybox)" image/bin
+    for name in sh cat echo httpd sync; do ln -s busybox image/bin/$name; done`;
   execFileSync("sh", ["-ec", commands]);
 
-  const layer = createHash("sha256").update(readFileSync("image/layer.tar")).digest("hex");
-  const config = {
-    architecture: process.arch === "x64" ? "amd64" : process.arch,
-    os: "linux",
-    config: { Env: ["PATH=/bin"] },
-    rootfs: { type: "layers", diff_ids: [`sha256:${layer}`] },
-  };
-  const manifest = [{ Config: "config.json", RepoTags: ["box:1"], Layers: ["layer.tar"] }];
-  writeFileSync("image/config.json", JSON.stringify(config));
-  writeFileSync("image/manifest.json", JSON.stringify(manifest));
-  execFileSync("tar", ["-cf", "box.tar", "-C", "image", "manifest.json", "config.json", "layer.tar"]);
+  const packImage = fileURLToPath(new URL("../pack-image", import.meta.url));
+  execFileSync(packImage, ["box.tar", "image", JSON.stringify({ Env: ["PATH=/bin"] }), "box:1"]);
   await orlop("image load -n shop box.tar");
 }
 

@@ -21,7 +21,8 @@ from pathlib import Path
 # The imports below must leave no files of root in the checkout.
 # ruff: noqa: E402
 sys.dont_write_bytecode = True
-from layout import NAME_ANNOTATION
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from lab.images import NAME_ANNOTATION
 
 
 def load_routes(layout):

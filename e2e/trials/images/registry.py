@@ -1,10 +1,8 @@
 """The registry protocol, to push images and to play a registry, and the space that images take."""
 
-import json
 from pathlib import Path
 
 from lab import images
-from lab.api import Object
 from lab.cluster import Namespace
 from lab.commands import run
 from lab.http_server import HttpServer, Reply, Request
@@ -14,28 +12,15 @@ from lab.traffic import Response
 MIB = 1 << 20
 
 BINARY = "application/octet-stream"
-MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
-CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
-LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
-
-
-def image_manifest(image: images.Image) -> bytes:
-    def descriptor(media_type: str, blob: bytes) -> Object:
-        return {"mediaType": media_type, "digest": images.digest(blob), "size": len(blob)}
-
-    document = {
-        "schemaVersion": 2,
-        "mediaType": MANIFEST_TYPE,
-        "config": descriptor(CONFIG_TYPE, image.config_blob()),
-        "layers": [descriptor(LAYER_TYPE, layer) for layer in image.layers],
-    }
-    return json.dumps(document).encode()
 
 
 def public_registry(image: images.Image) -> HttpServer:
     """Returns a registry without passwords, which serves the same image under every name."""
-    document = image_manifest(image)
-    headers = {"Content-Type": MANIFEST_TYPE, "Docker-Content-Digest": images.digest(document)}
+    document = image.manifest()
+    headers = {
+        "Content-Type": images.MANIFEST_TYPE,
+        "Docker-Content-Digest": images.digest(document),
+    }
     blobs = {images.digest(blob): blob for blob in [image.config_blob(), *image.layers]}
 
     def respond(request: Request) -> Reply:

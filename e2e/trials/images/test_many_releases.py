@@ -16,7 +16,7 @@ from lab.app import App
 from lab.cluster import Namespace
 from lab.local_cluster import LocalCluster, LocalClusters
 from trials.images.builds import ORLOP_API, build, create_project
-from trials.images.registry import MANIFEST_TYPE, disk_usage, image_manifest, push_blob
+from trials.images.registry import disk_usage, push_blob
 
 TAGS = int(os.environ.get("ORLOP_TRIAL_TAGS", "2000"))
 BUILDS = 250
@@ -62,7 +62,7 @@ def push_release(namespace: Namespace, number: int) -> None:
         assert push_blob(namespace, "web", blob).status == 201
 
     path = f"/v2/{namespace.name}/web/manifests/v{number}"
-    assert namespace.api.request("PUT", path, image_manifest(image), MANIFEST_TYPE).status == 201
+    assert namespace.api.request("PUT", path, image.manifest(), images.MANIFEST_TYPE).status == 201
 
 
 def make_releases(app: App, numbers: range) -> None:
