@@ -7,7 +7,8 @@ from dataclasses import dataclass, replace
 from checkers import data
 from clients import CLIENTS
 from cluster import BACKUP_KEY
-from history import now, wait_until
+from history import now
+from lab.waiting import poll
 from provider import REPOSITORY
 from team import COMMAND_SECONDS
 
@@ -137,18 +138,18 @@ def interrupt(team, command_line, text, seconds):
     Returns the result.
     """
     process = team.start(command_line)
-    wait_until(
-        lambda: not process.is_running() or text in process.result().output,
+    poll(
+        lambda: not process.is_running or text in process.output,
         COMMAND_SECONDS,
         interval=0.05,
     )
     time.sleep(seconds)
 
-    was_running = process.is_running()
+    was_running = process.is_running
     team.history.log("Ctrl-C")
     process.interrupt()
     result = team.finish(process, 20)
-    if result.status is None or (result.status != 0 and not was_running):
+    if result.timed_out or (result.status != 0 and not was_running):
         team.history.fail("Result", f"only Ctrl-C is in its way, but {result}")
     return result
 

@@ -12,7 +12,8 @@ import ssl
 import threading
 from dataclasses import dataclass
 
-from history import TIMEOUT_FACTOR, now, wait_until
+from history import TIMEOUT_FACTOR, now
+from lab.waiting import poll
 from provider import SITE
 
 CLIENTS = ("rows", "jobs", "files")
@@ -103,7 +104,7 @@ class Clients:
             except RequestError:
                 return None
 
-        answer = wait_until(attempt, 15)
+        answer = poll(attempt, 15)
         return answer[0] if answer else None
 
     def write_until_stopped(self, client):

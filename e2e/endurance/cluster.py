@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from history import wait_until
+from lab.waiting import poll
 from project import NAME, NEEDED_BY
 from provider import REPOSITORY
 
@@ -60,7 +60,7 @@ class Host:
 
 
 def sites(hosts):
-    """Returns the arguments of `lab up` for the hosts, and for the other machines of the test."""
+    """Returns the sites of the lab for the hosts, and for the other machines of the test."""
 
     def site(first):
         return (
@@ -166,9 +166,9 @@ class Cluster:
 
     def prepare(self, name):
         """Sets up what a host has before Orlop: SSH, trusted certificates, and other software."""
-        self.network.lab("sshd", name)
+        self.network.lab[name].start_sshd()
         if self.kind_of_network(name) in BEHIND_NAT:
-            self.network.forward_ssh(name)
+            self.network.lab[name].forward_ssh()
 
         trusted = "/etc/ssl/certs/ca-certificates.crt"
         self.network.write(name, trusted, self.provider.trusted.read_text())
@@ -229,7 +229,7 @@ class Cluster:
                 errors[server] = f"on {server}, {result}"
             return None
 
-        if answer := wait_until(attempt, seconds, interval=1):
+        if answer := poll(attempt, seconds, interval=1):
             return answer
         raise Unavailable("\n".join(errors.values()))
 

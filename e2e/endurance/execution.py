@@ -8,7 +8,8 @@ import operations
 import replicas
 from checkers import access, advice, alarm, data, growth, result, uptime
 from cluster import Unavailable
-from history import Ended, History, wait_until
+from history import Ended, History
+from lab.waiting import poll
 from script import Script
 from team import RECOVERY_SECONDS, Team
 
@@ -115,7 +116,7 @@ class Execution:
                 check()
             return not cluster.has_quorum() or not cluster.unready()
 
-        if not wait_until(is_ready, RECOVERY_SECONDS, interval=1):
+        if not poll(is_ready, RECOVERY_SECONDS, interval=1):
             reasons = "\n".join(cluster.unready())
             self.history.end(
                 "Uptime",

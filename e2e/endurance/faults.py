@@ -6,6 +6,7 @@ import replicas
 from checkers import alarm
 from clients import CLIENTS
 from history import TIMEOUT_FACTOR, now
+from lab.hosts import Host
 
 # Time in which any request may fail after a host has failed or returned.
 FAILOVER_SECONDS = 15
@@ -57,25 +58,33 @@ def regain(team, host):
     team.cluster.hosts[host].is_up = True
 
 
+def disconnect(host: Host):
+    host.set_link(up=False)
+
+
+def connect(host: Host):
+    host.set_link(up=True)
+
+
 def interrupt(team, host, reason, stop, seconds, start):
-    """Takes a host away with the command `stop` of the lab, and brings it back with `start`."""
+    """Takes a host away with `stop`, and brings it back with `start`. Both take a `Host`."""
     lose(team, host, reason)
-    team.network.lab(*stop)
+    stop(team.lab[host])
     team.faults[host].end = now()
     team.history.allow_outage(CLIENTS, f"{host} is gone", FAILOVER_SECONDS)
     time.sleep(int(seconds))
 
     regain(team, host)
-    team.network.lab(*start)
+    start(team.lab[host])
 
 
 def switch_off(team, host):
     """Cuts the power of a host until `end_absence`."""
-    take_away(team, host, f"{host} has lost power", ("power", host, "off"))
+    take_away(team, host, f"{host} has lost power", Host.power_off)
 
 
 def take_away(team, host, reason, stop):
-    """Takes a host away until `end_absence`, with the command `stop` of the lab.
+    """Takes a host away until `end_absence`, with the function `stop`, which takes a `Host`.
 
     If the cluster has a quorum without it, it must send an alert, and make the failovers that it
     has shown as automatic.
@@ -87,7 +96,7 @@ def take_away(team, host, reason, stop):
     ]
 
     since = now()
-    team.network.lab(*stop)
+    stop(team.lab[host])
     team.faults[host].end = now()
     if not team.cluster.has_quorum():
         return

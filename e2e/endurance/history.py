@@ -3,27 +3,20 @@ and broken promises.
 """
 
 import math
-import os
 import threading
 import time
 from dataclasses import dataclass
 
+from lab.waiting import scaled
+
 PROMISES = ("Data", "Uptime", "Result", "Alarm", "Advice", "Access", "Growth")
-TIMEOUT_FACTOR = int(os.environ.get("ORLOP_TIMEOUT_FACTOR", "1"))
+TIMEOUT_FACTOR = int(scaled(1))
 START = time.monotonic()
 
 
 def now():
     """Returns the seconds since the start of the run."""
     return time.monotonic() - START
-
-
-def wait_until(condition, seconds, interval=0.5):
-    """Returns the first result of `condition` that is true, or else the one after `seconds`."""
-    deadline = now() + seconds * TIMEOUT_FACTOR
-    while not (result := condition()) and now() < deadline:
-        time.sleep(interval)
-    return result
 
 
 class Ended(Exception):

@@ -1,181 +1,105 @@
-"""The hosts of e2e/lab, and the commands that run on its machines."""
+"""The lab of a run, and the shell commands that run on its machines."""
 
 import contextlib
-import ctypes
 import os
-import shlex
 import signal
-import subprocess
-import sys
-import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from history import now, wait_until
+from history import now
+from lab import needs
+from lab.commands import CommandTimeout, Process, Result
+from lab.hosts import Lab
 
-LAB = Path(__file__).resolve().parent.parent / "hosts"
-CLONE_NEWNET = 0x40000000
-DISK_SIZE = "4G"
+DISK_MIB = 4096
 
 
-@dataclass
-class Result:
-    """A command that has ended. `status` is None if it was killed because it took too long."""
+@dataclass(frozen=True)
+class Outcome(Result):
+    """The result of a `ShellCommand`. A timeout raises no error, because the checkers judge it."""
 
-    command: str
     folder: str
-    status: object
-    stdout: str
-    stderr: str
-
-    @property
-    def output(self):
-        """All that the user has seen."""
-        return (self.stderr + self.stdout).strip()
+    timed_out: bool
 
     def __str__(self):
-        ending = "does not end" if self.status is None else f"exits with {self.status}"
-        return "\n".join([f"`{self.command}` {ending}", *self.output.splitlines()[-12:]])
+        ending = "does not end" if self.timed_out else f"exits with {self.status}"
+        lines = (self.stderr + self.stdout).strip().splitlines()
+        return "\n".join([f"`{self.command}` {ending}", *lines[-12:]])
 
 
-class Process:
-    """A command that is running on a machine."""
+class ShellCommand(Process):
+    """A command that root has typed on a machine. `variables` have the form NAME=VALUE."""
 
-    def __init__(self, prefix, command, folder, stdin):
-        self.command = command
+    def __init__(self, machine, command, folder="/", stdin="", variables=()):
         self.folder = folder
         self.started = now()
-        self.stdout = tempfile.TemporaryFile("a+b")
-        self.stderr = tempfile.TemporaryFile("a+b")
-
-        with tempfile.TemporaryFile("w+") as source:
-            source.write(stdin)
-            source.seek(0)
-            self.child = subprocess.Popen(
-                [*prefix, "bash", "-o", "pipefail", "-c", command],
-                stdin=source,
-                stdout=self.stdout,
-                stderr=self.stderr,
-                start_new_session=True,
-            )
-
-    def is_running(self):
-        """Returns whether the command has not ended yet."""
-        return self.child.poll() is None
-
-    def result(self):
-        """Returns the output so far, and the exit status if there is one."""
-
-        def text(file):
-            return os.pread(file.fileno(), os.fstat(file.fileno()).st_size, 0).decode(
-                errors="replace"
-            )
-
-        return Result(
-            self.command, self.folder, self.child.poll(), text(self.stdout), text(self.stderr)
-        )
+        env = machine.run.bind("env", f"--chdir={folder}", "TMPDIR=/run", *variables)
+        super().__init__(env.bind("bash", "-o", "pipefail", "-c", command), stdin)
+        # Reports show only what was typed.
+        self.command = command
 
     def interrupt(self):
         """Presses Ctrl-C. The signal spares nsenter, which passes on the exit status."""
-        pid = self.child.pid
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+            for child in Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text().split():
                 os.kill(int(child), signal.SIGINT)
 
-    def wait(self, seconds):
-        """Returns the result. Kills the command after `seconds`."""
-        if wait_until(lambda: not self.is_running(), seconds, interval=0.02):
-            return self.result()
-
-        os.killpg(self.child.pid, signal.SIGKILL)
-        self.child.wait()
-        result = self.result()
-        result.status = None
-        return result
+    def finish(self, seconds) -> Outcome:
+        """Waits for the end. Kills the command after `seconds`."""
+        try:
+            result = self.wait(seconds, check=False)
+        except CommandTimeout as timeout:
+            return Outcome(**vars(timeout.result), folder=self.folder, timed_out=True)
+        return Outcome(**vars(result), folder=self.folder, timed_out=False)
 
 
 class Network:
-    """A lab that is removed when this process exits. There can be one in a process."""
+    """A lab that is removed at the latest when this process exits. A process can have only one.
 
-    def __init__(self, directory, sites):
-        os.environ["LAB_DIR"] = str(directory)
-        for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
-            del os.environ[name]
-        sys.path.append(str(LAB.parent))
-        from lab.hosts import Lab
+    The calling thread, and the threads that it starts later, move to the host `visitor`.
+    """
 
-        self.lab("up", "--owner", os.getpid(), "--disk", DISK_SIZE, "--clocks", *sites)
-        self.machine = Lab(directory).machine
-        self.read_addresses()
+    def __init__(self, directory: Path, sites: list[str]):
+        # The machines inherit the directory and the environment of this process.
+        os.chdir("/")
+        os.environ["PATH"] = needs.search_path()
+        for name in list(os.environ):
+            if name == "KUBECONFIG" or name.lower().endswith("_proxy"):
+                del os.environ[name]
 
-    def lab(self, *words):
-        """Runs a command of the lab that must succeed, and returns its output."""
-        done = subprocess.run(
-            [sys.executable, LAB, *map(str, words)],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            cwd="/",
+        lab = self.lab = Lab.define(directory, " ".join(sites))
+        lab.boot(
+            disk_mib=DISK_MIB, clocks=True, on_internet=lambda: lab.remove_after_exit(os.getpid())
         )
-        if done.returncode:
-            raise RuntimeError(f"lab {shlex.join(map(str, words))}: {done.stderr}")
-        return done.stdout
+        self._visit = contextlib.ExitStack()
+        self._visit.enter_context(lab["visitor"].network())
 
-    def read_addresses(self):
-        """Reads the address of each host on its own interface, its public address, and the name
-        of its router.
-        """
-        rows = [row.split() for row in self.lab("hosts").splitlines()[1:]]
-        self.private = {row[0]: row[2] for row in rows}
-        self.public = {row[0]: row[3] for row in rows}
-        self.router = {row[0]: row[5] for row in rows}
+    def close(self):
+        """Removes the lab. The thread that created the network must call this."""
+        self._visit.close()
+        self.lab.remove()
+
+    @property
+    def public(self):
+        """The public IPv4 address of each host."""
+        return {host.name: host.public_address for host in self.lab.hosts}
 
     def root(self, machine):
         """Returns the root directory of a machine, or None if it is off."""
-        pid = self.machine(machine).find_pid()
+        pid = self.lab.machine(machine).find_pid()
         return Path(f"/proc/{pid}/root") if pid else None
 
-    def start(self, machine, command, folder="/", stdin="", variables=()):
-        """Starts a shell command as root of a machine. `variables` have the form NAME=VALUE."""
-        enter = self.machine(machine).run
-        defaults = [f"{name}={value}" for name, value in enter.env.items()]
-        prefix = enter.argv(
-            "env", "--unset=KUBECONFIG", f"--chdir={folder}", "TMPDIR=/run", *defaults, *variables
-        )
-        return Process(prefix, command, folder, stdin)
-
-    def run(self, machine, command, seconds=60, **options):
+    def run(self, machine, command, seconds=60, **options) -> Outcome:
         """Runs a shell command on a machine, and returns its result."""
-        return self.start(machine, command, **options).wait(seconds)
+        return ShellCommand(self.lab.machine(machine), command, **options).finish(seconds)
 
     def must(self, machine, command, **options):
         """Runs a command that is not under test and must succeed, and returns its stdout."""
         result = self.run(machine, f"set -e; {command}", **options)
-        if result.status != 0:
+        if not result.ok:
             raise RuntimeError(f"on {machine}: {result}")
         return result.stdout
 
     def write(self, machine, path, text, mode="644"):
         """Replaces a file on a machine."""
         self.must(machine, f"install -D -m {mode} /dev/stdin {path}", stdin=text)
-
-    def enter(self, machine):
-        """Moves the calling thread, and the threads that it starts later, to the network of a
-        machine.
-        """
-        with open(f"/proc/{self.machine(machine).pid}/ns/net") as namespace:
-            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
-                raise OSError(ctypes.get_errno(), f"cannot enter the network of {machine}")
-
-    def forward_ssh(self, host):
-        """Lets the NAT router of a host pass connections to port 22 on to it, until either gets
-        another address.
-        """
-        self.must(
-            self.router[host],
-            "nft -f -",
-            stdin=f"""
-            add rule inet router prerouting iifname wan tcp dport 22 dnat ip to {self.private[host]}
-            insert rule inet router forward ct status dnat accept
-        """,
-        )

@@ -7,12 +7,13 @@ import http.server
 import json
 import socketserver
 import ssl
-import subprocess
 import sys
 import threading
 from pathlib import Path
 
-from history import now, wait_until
+from history import now
+from lab.commands import run
+from lab.waiting import wait_until
 
 MACHINE = "provider"
 # The host on which the team tests its backups. It is in the network of the first host.
@@ -41,16 +42,15 @@ class Provider:
         self.network = network
         self.history = history
         self.folder = folder
-        self.address = network.public[MACHINE]
+        self.host = network.lab[MACHINE]
+        self.address = self.host.public_address
         self.alerts = []
         self.alerts_of_spare = []
         self.site_addresses = []
 
         self.create_certificate()
         self.start_dns()
-        network.lab(
-            "start",
-            MACHINE,
+        self.host.spawn(
             "mirror",
             sys.executable,
             MIRROR,
@@ -59,48 +59,27 @@ class Provider:
             folder / "provider.crt",
             folder / "provider.key",
         )
-        network.lab("sshd", MACHINE)
+        self.host.start_sshd()
         network.must(MACHINE, f"mkdir {BACKUP_DIRECTORY}")
         self.start_alert_receiver()
         self.start_issuer(tools.pebble)
 
     def create_certificate(self):
         """Creates the certificate of the services. It is its own CA."""
-        subprocess.run(
-            [
-                "openssl",
-                "req",
-                "-x509",
-                "-newkey",
-                "ec",
-                "-pkeyopt",
-                "ec_paramgen_curve:P-256",
-                "-nodes",
-                "-subj",
-                "/CN=provider",
-                "-days",
-                str(CERTIFICATE_DAYS),
-                "-addext",
-                f"subjectAltName=DNS:{ISSUER},DNS:{REGISTRY},IP:{self.address}",
-                "-addext",
-                "basicConstraints=CA:false",
-                "-keyout",
-                "provider.key",
-                "-out",
-                "provider.crt",
-            ],
+        run(
+            *("openssl", "req", "-x509", "-subj", "/CN=provider", "-days", CERTIFICATE_DAYS),
+            *("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"),
+            *("-addext", f"subjectAltName=DNS:{ISSUER},DNS:{REGISTRY},IP:{self.address}"),
+            *("-addext", "basicConstraints=CA:false"),
+            *("-keyout", "provider.key", "-out", "provider.crt"),
             cwd=self.folder,
-            check=True,
-            capture_output=True,
         )
 
     def start_dns(self):
         """Starts a name server that knows only the names of this test."""
         self.write_names()
         self.network.must("internet", f"ip address add {DNS_ADDRESS}/32 dev lo")
-        self.network.lab(
-            "start",
-            "internet",
+        self.network.lab.internet.spawn(
             "dns",
             "dnsmasq",
             "--keep-in-foreground",
@@ -158,9 +137,7 @@ class Provider:
                 }
             )
         )
-        self.network.lab(
-            "start", MACHINE, "pebble", "env", "PEBBLE_VA_NOSLEEP=1", pebble, "-config", settings
-        )
+        self.host.spawn("pebble", "env", "PEBBLE_VA_NOSLEEP=1", pebble, "-config", settings)
 
         def read_root():
             context = ssl.create_default_context(cafile=certificate)
@@ -173,11 +150,9 @@ class Provider:
             except ConnectionRefusedError:
                 return None
 
-        root = wait_until(read_root, 30, interval=0.1)
-        if not root:
-            raise RuntimeError(
-                "Pebble does not start: " + self.network.lab("log", MACHINE, "pebble")
-            )
+        root = wait_until(
+            read_root, "Pebble answers", 30, interval=0.1, details=lambda: self.host.log("pebble")
+        )
         self.trusted = self.folder / "trusted.crt"
         self.trusted.write_text(certificate.read_text() + root)
 
@@ -202,10 +177,7 @@ class Provider:
             def log_message(self, *_):
                 pass
 
-        def serve():
-            self.network.enter(MACHINE)
+        with self.host.network():
             server = socketserver.ThreadingTCPServer((self.address, 80), Handler)
-            server.daemon_threads = True
-            server.serve_forever()
-
-        threading.Thread(target=serve, daemon=True).start()
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, daemon=True).start()

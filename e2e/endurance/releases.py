@@ -5,7 +5,7 @@ import json
 import time
 from dataclasses import replace
 
-from history import wait_until
+from lab.waiting import poll
 from project import NAME
 from provider import SITE
 from team import RECOVERY_SECONDS
@@ -60,12 +60,12 @@ def start(team, edit):
             result = team.read_plan(command(project), before, project, folder=folder)
             return result.status == 0 and json.loads(result.stdout)
 
-        plan = wait_until(read_plan, RECOVERY_SECONDS if team.is_disturbed else 0, interval=3)
+        plan = poll(read_plan, RECOVERY_SECONDS if team.is_disturbed else 0, interval=3)
         process = team.start(
             command(project) + (" --yes" if plan and needs_confirmation(plan) else ""), folder
         )
-        wait_until(
-            lambda: not process.is_running() or "rolling out" in process.result().output,
+        poll(
+            lambda: not process.is_running or "rolling out" in process.output,
             240,
             interval=0.1,
         )
@@ -141,7 +141,7 @@ def release_defect(team, edit, defect):
     result = attempt(team, lambda project: replace(edit(project), defect=defect))
     if team.is_disturbed:
         return
-    if result.status in (0, None):
+    if result.ok or result.timed_out:
         team.history.fail("Result", f"a release has the defect {defect}, but {result}")
     elif (failing := team.wait_for_clients(20)) and not team.is_disturbed:
         team.history.fail(
@@ -161,7 +161,7 @@ def interrupt(team, edit, seconds):
     team.history.log("Ctrl-C")
     process.interrupt()
     result = team.finish(process, 20)
-    if result.status is None:
+    if result.timed_out:
         team.history.fail("Result", f"after Ctrl-C, {result}")
     elif result.status == 0:
         check_running(team, project, result)

@@ -13,7 +13,8 @@ import releases
 from checkers import advice, alarm
 from clients import RequestError
 from cluster import Unavailable
-from history import now, wait_until
+from history import now
+from lab.waiting import poll
 from project import HAS_DATA_OF, NAME
 
 MODES = ("off", "manual", "automatic")
@@ -183,7 +184,7 @@ def fail_over(team, host, remaining):
         return any(it["type"] == "Ready" and it["status"] == "True" for it in conditions)
 
     # An alert can come before the condition of the Node changes.
-    wait_until(lambda: not is_ready(), 60, interval=2)
+    poll(lambda: not is_ready(), 60, interval=2)
     command = f"orlop volume failover {host}"
     why = team.attempt(f"orlop why node/{host}")
     if command not in advice.commands(why.output):
@@ -211,7 +212,7 @@ def fail_over(team, host, remaining):
         )
 
     result = team.attempt(command) if remaining else team.run(command)
-    if remaining and result.status in (0, None):
+    if remaining and (result.ok or result.timed_out):
         team.history.fail("Result", f"{', '.join(remaining)} have no replica, but {result}")
     if left := set(team.cluster.claims_on(host)) - set(remaining):
         team.history.end(
@@ -229,7 +230,7 @@ def wait_for_failover(team, host, claims, seconds):
             if claim in claims and (record["primary"] == host or record.get("takeover"))
         )
 
-    if not wait_until(lambda: not left(), seconds, interval=2) and (names := left()):
+    if not poll(lambda: not left(), seconds, interval=2) and (names := left()):
         team.history.end(
             "Uptime",
             f"`orlop status` has shown automatic failover for {', '.join(names)}, but they have "
@@ -256,7 +257,7 @@ def settle(team):
     if team.is_complete():
         clear_unused_claims(team)
 
-    if not wait_until(lambda: not unsettled(team), COPY_SECONDS, interval=2) and (
+    if not poll(lambda: not unsettled(team), COPY_SECONDS, interval=2) and (
         found := unsettled(team)
     ):
         team.history.end(
@@ -320,7 +321,7 @@ def delete_diverged_files(team):
 
     problem = team.history.add_problem("a former primary has kept its files")
     names = ", ".join(sorted(claims))
-    if wait_until(lambda: claims <= set(commands()), alarm.ALERT_SECONDS, interval=2):
+    if poll(lambda: claims <= set(commands()), alarm.ALERT_SECONDS, interval=2):
         alarm.expect_alert(
             team, problem.start, "has failed over", f"the previous files of {names} are kept"
         )
@@ -333,7 +334,7 @@ def delete_diverged_files(team):
     # One command names all claims whose files have the same number.
     for command in sorted(set(commands().values())):
         team.run(command)
-    if not wait_until(lambda: not commands(), 60, interval=2):
+    if not poll(lambda: not commands(), 60, interval=2):
         team.history.fail(
             "Advice", f"the kept files of {names} are still reported after their deletion"
         )
@@ -352,7 +353,7 @@ def give_up_automatic_failover(team, reason):
         clear_unused_claims(team)
         team.history.close_periods()
         team.cluster.read_placement(team.project)
-        wait_until(lambda: not unsettled(team), COPY_SECONDS, interval=2)
+        poll(lambda: not unsettled(team), COPY_SECONDS, interval=2)
 
 
 def clear_unused_claims(team):

@@ -9,8 +9,9 @@ from pathlib import Path
 
 from clients import CLIENTS, Clients
 from cluster import BACKUP_KEY, LAPTOPS, UNUSED_HOSTS, Cluster, Host, sites
-from history import now, wait_until
-from network import Network
+from history import now
+from lab.waiting import poll
+from network import Network, ShellCommand
 from project import HAS_DATA_OF, NEEDED_BY, Project
 from provider import SPARE, Provider
 
@@ -42,7 +43,7 @@ class Team:
             *(Host(name, network) for name, network in UNUSED_HOSTS.items()),
         ]
         self.network = Network(folder / "lab", sites(hosts))
-        self.network.enter("visitor")
+        self.lab = self.network.lab
         # Large files are in the directory of the lab, which is removed also if the test is killed.
         self.scratch = folder / "lab/team"
         self.provider = Provider(self.network, history, folder, tools)
@@ -108,11 +109,11 @@ class Team:
             f"SSL_CERT_FILE={self.provider.trusted}",
             f"REAL_ORLOP={self.orlop}",
         ]
-        return self.network.start(self.laptop, command, folder, stdin, variables)
+        return ShellCommand(self.lab[self.laptop], command, folder, stdin, variables)
 
     def finish(self, process, seconds=COMMAND_SECONDS):
         """Waits for a command, and returns its result."""
-        result = process.wait(seconds)
+        result = process.finish(seconds)
         self.results.append(result)
         if result.status != 0 or now() - process.started > 5:
             self.history.log(
@@ -225,7 +226,7 @@ class Team:
             self.activity.notify_all()
             self.activity.wait_for(lambda: not self.active)
             self.active.add(threading.current_thread())
-        wait_until(lambda: not self.cluster.unready(), RECOVERY_SECONDS, interval=2)
+        poll(lambda: not self.cluster.unready(), RECOVERY_SECONDS, interval=2)
         self.wait_for_clients()
 
     def wait_for_clients(self, seconds=RECOVERY_SECONDS):
@@ -235,7 +236,7 @@ class Team:
         def failing():
             return self.clients.failing(since) - self.history.lasting_outages()
 
-        wait_until(lambda: not failing(), seconds, interval=0.2)
+        poll(lambda: not failing(), seconds, interval=0.2)
         return failing()
 
     # === preconditions ===

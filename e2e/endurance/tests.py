@@ -1,10 +1,12 @@
 """Unit tests of the parts that need no hosts: `python3 -m unittest tests`."""
 
 import math
+import sys
 import tempfile
 import unittest
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1]))
 import catalog
 import known
 import replicas

@@ -42,14 +42,13 @@ import inspect
 import os
 import re
 import select
-import shutil
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
 from lab import connectivity, faults, needs
-from lab.commands import CommandError, Program, run
+from lab.commands import CommandError, Program
 from lab.hosts import Host, Lab
 from lab.simulation import LabError, sites
 from lab.simulation.machines import Machine
@@ -67,8 +66,7 @@ class Commands:
         self.lab = lab
 
     def down(self) -> None:
-        self.lab.close()
-        shutil.rmtree(self.lab.directory)
+        self.lab.remove()
 
     def watch(self, owner: str, internet: str) -> None:
         """Implements --owner. Also returns when another command has removed the lab."""
@@ -169,9 +167,7 @@ def _up(directory: Path, arguments: list[str]) -> None:
     lab = Lab.define(directory, " ".join(flags.sites))
 
     def watch_owner() -> None:
-        # In a session of its own, the watcher outlives a signal to the owner's process group.
-        detached = run.bind("setsid", "--fork", sys.executable, needs.E2E / "hosts")
-        detached("watch", flags.owner, lab.internet.pid)
+        lab.remove_after_exit(flags.owner)
 
     lab.boot(flags.orlop, flags.disk, flags.clocks, watch_owner if flags.owner else None)
     Commands(lab).hosts()

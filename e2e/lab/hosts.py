@@ -12,7 +12,9 @@ import contextlib
 import fcntl
 import itertools
 import json
+import shutil
 import signal
+import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -356,6 +358,17 @@ class Lab:
             if self._is_test_connected:
                 self._is_test_connected = False
                 run("ip", "link", "del", "lab-internet")
+
+    def remove(self) -> None:
+        """Closes the lab, and deletes its files."""
+        self.close()
+        shutil.rmtree(self.directory)
+
+    def remove_after_exit(self, owner: int) -> None:
+        """Starts a watcher that removes the lab when a process exits. The internet must run."""
+        # In a session of its own, the watcher outlives a signal to the owner's process group.
+        detached = run.bind("setsid", "--fork", sys.executable, needs.E2E / "hosts")
+        detached("watch", owner, self.internet.pid, env={"LAB_DIR": self.directory})
 
     def __getitem__(self, name: str) -> Host:
         for host in self.hosts:

@@ -40,6 +40,17 @@ def ticks(seconds: float, interval: float = DEFAULT_INTERVAL) -> Iterator[None]:
     yield
 
 
+def poll(read: Callable[[], T], timeout: float, interval: float = DEFAULT_INTERVAL) -> T:
+    """Returns the first true value of `read`, or its last value after the timeout.
+
+    It is for programs that record a failure and go on. Tests use the functions that raise.
+    """
+    for _ in ticks(scaled(timeout), interval):
+        if value := read():
+            break
+    return value
+
+
 def wait_until(
     read: Callable[[], T | None],
     what: str,
@@ -51,9 +62,8 @@ def wait_until(
 
     `what` completes the sentence "waited until …". After a timeout, `details` adds to the error.
     """
-    for _ in ticks(scaled(timeout), interval):
-        if value := read():
-            return value
+    if value := poll(read, timeout, interval):
+        return value
 
     message = f"waited {scaled(timeout):g} s in vain until {what}"
     raise WaitTimeout(f"{message}: {details()}" if details else message)

@@ -7,7 +7,8 @@ import ssl
 import tempfile
 import threading
 
-from history import now, wait_until
+from history import now
+from lab.waiting import poll
 
 REVOCATION_SECONDS = 10
 # The server closes a connection that is idle for longer.
@@ -36,7 +37,7 @@ class Identity:
         self.lock = threading.Lock()
         self.connection = None
         self.is_revoked = False
-        if not wait_until(self.works_on_open_connection, 120):
+        if not poll(self.works_on_open_connection, 120):
             team.history.end("Access", f"{name} is given access, but cannot read {path}")
         threading.Thread(target=self.keep_alive, daemon=True).start()
 
@@ -115,7 +116,7 @@ def check(team):
         }
         for way, works in ways.items():
             seconds = max(0, time + REVOCATION_SECONDS - now())
-            if not wait_until(lambda works=works: not works(), seconds):
+            if not poll(lambda works=works: not works(), seconds):
                 team.history.fail(
                     "Access", f"after {how}, {identity.name} still reads {identity.path} on {way}"
                 )

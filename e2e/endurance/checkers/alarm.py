@@ -4,7 +4,8 @@ green.
 
 import re
 
-from history import now, wait_until
+from history import now
+from lab.waiting import poll
 
 # The delay of the alerts, two rounds of 30 seconds, and the time to notice a failure and to elect a
 # leader.
@@ -43,10 +44,10 @@ def expect_alert(team, since, pattern, problem):
             None,
         )
 
-    alert = wait_until(find, ALERT_SECONDS)
+    alert = poll(find, ALERT_SECONDS)
     if not alert and team.is_disturbed:
         team.wait_until_alone()
-        alert = wait_until(find, ALERT_SECONDS)
+        alert = poll(find, ALERT_SECONDS)
     if not alert:
         team.history.fail("Alarm", f"{problem}, but no alert says so after {ALERT_SECONDS} s")
     return alert
@@ -89,7 +90,7 @@ def check_at_end(team):
     if team.history.has_lasting_problem() or not expect_green(team, AFTERMATH_SECONDS + 30):
         return
 
-    if not wait_until(lambda: not firing(team), ALERT_SECONDS):
+    if not poll(lambda: not firing(team), ALERT_SECONDS):
         titles = ", ".join(alert["title"] for alert in firing(team))
         team.history.fail("Alarm", f"the cluster is green, but these alerts do not end: {titles}")
 
@@ -107,7 +108,7 @@ def findings(team):
 
 def expect_green(team, seconds):
     """Waits until the status has no problem, and returns whether it has none."""
-    if wait_until(lambda: not findings(team), seconds, interval=3) or not (found := findings(team)):
+    if poll(lambda: not findings(team), seconds, interval=3) or not (found := findings(team)):
         return True
     team.history.fail("Alarm", "nothing is broken, but `orlop status` reports: " + "\n".join(found))
     return False

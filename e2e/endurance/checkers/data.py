@@ -9,7 +9,8 @@ from collections import Counter
 from dataclasses import dataclass
 
 from clients import CLIENTS
-from history import now, wait_until
+from history import now
+from lab.waiting import poll
 from project import HAS_DATA_OF
 
 WATCH_INTERVAL = 0.5
@@ -160,7 +161,7 @@ def check_images(team):
         }
 
     # A host that has returned reports its images within a minute.
-    if not wait_until(lambda: not unavailable(), 75, interval=3):
+    if not poll(lambda: not unavailable(), 75, interval=3):
         for name, message in unavailable().items():
             team.history.end(
                 "Data", f"the image {name} is lost after {team.history.steps}: {message}"

@@ -6,7 +6,9 @@ import re
 
 import faults
 import operations
-from history import now, wait_until
+from history import now
+from lab.hosts import Host
+from lab.waiting import poll
 
 EXCLUDES = ["everything"]
 # The aftermath of earlier problems, and a drain.
@@ -42,11 +44,9 @@ def run(team, host):
     window = f"{hour:02}:00-{(hour + 2) % 24:02}:00"
     result = team.run(f"orlop node auto-reboot enable --window {window} --time-zone UTC --yes")
 
-    if wait_until(lambda: requested(team), REQUEST_SECONDS, interval=1) == [host]:
+    if poll(lambda: requested(team), REQUEST_SECONDS, interval=1) == [host]:
         cluster.read_placement(team.project)
-        faults.interrupt(
-            team, host, f"{host} reboots", ("power", host, "shutdown"), 0, ("power", host, "on")
-        )
+        faults.interrupt(team, host, f"{host} reboots", Host.shut_down, 0, Host.power_on)
         team.wait_until_alone()
         if cluster.ask(f"get node {host}")["spec"].get("unschedulable"):
             team.history.fail("Result", f"{host} has returned from its reboot, but stays cordoned")

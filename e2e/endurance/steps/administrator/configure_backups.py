@@ -3,7 +3,7 @@ over to it.
 """
 
 import backups
-from history import wait_until
+from lab.waiting import poll
 
 EXCLUDES = ["backups"]
 WEIGHT = 2
@@ -42,7 +42,7 @@ def run(team, change):
         team.history.fail("Result", f"the settings are not those that were given: {result}")
     if team.has_schedule and change in ("schedule", "pause"):
         earlier = set(backups.listed(team))
-        has_run = wait_until(
+        has_run = poll(
             lambda: set(backups.listed(team)) - earlier, SCHEDULED_BACKUP_SECONDS, interval=5
         )
         if not has_run and not team.is_disturbed:

@@ -11,4 +11,4 @@ def precondition(team):
 
 def run(team):
     team.invariants.pop("restored copy")()
-    team.network.lab("power", SPARE, "off")
+    team.lab[SPARE].power_off()

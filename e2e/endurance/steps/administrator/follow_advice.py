@@ -1,7 +1,8 @@
 """Breaks a service by hand, waits for the alert, and runs the command that it advises."""
 
 from checkers import advice, alarm
-from history import now, wait_until
+from history import now
+from lab.waiting import poll
 from project import NAME, NEEDED_BY
 
 EXCLUDES = ["everything"]
@@ -43,7 +44,7 @@ def run(team, mistake):
     if (
         followed
         and "Fix (a guess)" not in alert["text"]
-        and not wait_until(
+        and not poll(
             lambda: team.cluster.ask(f"why {target}")["verdict"] != "Broken", 60, interval=3
         )
     ):

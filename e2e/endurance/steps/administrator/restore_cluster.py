@@ -40,7 +40,7 @@ def destroy_hosts(team):
     for name in team.cluster.members():
         team.cluster.hosts[name].role = None
         team.cluster.hosts[name].is_up = False
-        team.network.lab("power", name, "off")
+        team.lab[name].power_off()
 
     team.kept = None
     team.has_backup_flags = False

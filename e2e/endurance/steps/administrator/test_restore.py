@@ -6,7 +6,8 @@ import json
 import shlex
 
 import backups
-from history import now, wait_until
+from history import now
+from lab.waiting import poll
 from project import NAME
 from provider import SPARE
 from team import KUBECONFIG
@@ -48,22 +49,22 @@ def run(team, command="restore", test="yes"):
 def restore_by_hand(team, flag):
     team.cluster.prepare(SPARE)
     team.cluster.configure(SPARE, False, team.backup_key)
-    team.network.lab("install", SPARE, team.orlop)
+    team.lab[SPARE].install(team.orlop)
 
     source = backups.REPOSITORY_FLAGS
     if team.recovery_file:
         team.network.write(SPARE, backups.RECOVERY_FILE, team.recovery_file, "600")
         source = f"--recovery-file {backups.RECOVERY_FILE}"
     team.run(f"{team.ssh(SPARE)} orlop backup restore {flag}{source}")
-    team.network.lab("start", SPARE, "server", "orlop", "server")
-    if not wait_until(
+    team.lab[SPARE].spawn("server", "orlop", "server")
+    if not poll(
         lambda: team.network.run(SPARE, "orlop get app --all-namespaces").status == 0,
         60,
         interval=2,
     ):
         team.history.fail(
             "Result",
-            "the restored server does not start: " + team.network.lab("log", SPARE, "server"),
+            "the restored server does not start: " + team.lab[SPARE].log("server"),
         )
 
 

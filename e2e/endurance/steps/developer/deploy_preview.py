@@ -6,7 +6,7 @@ import itertools
 import json
 
 from checkers.access import REVOCATION_SECONDS
-from history import wait_until
+from lab.waiting import poll
 from project import NAME
 
 EXCLUDES = ["everything"]
@@ -49,12 +49,12 @@ def run(team):
         f"{as_ci} deploy -p {NAME} -n {namespace} --ttl {TTL_SECONDS}s --wait=none", folder=folder
     )
     team.run(f"orlop login revoke '{NAME}-pr-*:ci{number}'")
-    if not wait_until(
+    if not poll(
         lambda: team.attempt(f"{as_ci} get pods -n {namespace}").status != 0, REVOCATION_SECONDS
     ):
         team.history.fail("Access", "the revoked login for previews still reads its namespace")
 
-    if not wait_until(
+    if not poll(
         lambda: not remains(team, namespace, volumes), TTL_SECONDS + REMOVAL_SECONDS, interval=3
     ):
         team.history.fail(

@@ -6,7 +6,7 @@ import itertools
 from dataclasses import replace
 
 import releases
-from history import wait_until
+from lab.waiting import poll
 from project import NAME
 
 EXCLUDES = ["everything"]
@@ -55,7 +55,7 @@ def expect_release(team, tag, image, phase):
 
     last = max(revision["number"] for revision in revisions())
     team.provider.move_tag(tag, image)
-    if not wait_until(lambda: later() == [phase], RELEASE_SECONDS, interval=2):
+    if not poll(lambda: later() == [phase], RELEASE_SECONDS, interval=2):
         team.history.fail(
             "Result",
             f"{tag} has the image of {image}, but the new revisions are {later()}, not {phase}",

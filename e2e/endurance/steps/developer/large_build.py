@@ -17,7 +17,7 @@ def run(team):
         return replace(releases.next_version(project), build_memory=most)
 
     result = releases.attempt(team, edit)
-    if result.status is None:
+    if result.timed_out:
         team.history.fail("Result", str(result))
 
     # A build of another step could take the memory that the next one needs.

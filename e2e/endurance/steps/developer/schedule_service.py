@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import releases
-from history import wait_until
+from lab.waiting import poll
 from project import NAME, REPORT
 
 EXCLUDES = ["everything"]
@@ -24,7 +24,7 @@ def run(team):
         return any(item["kind"] == "Job" and item["status"].get("succeeded") for item in objects())
 
     result = releases.release(team, lambda project: replace(project, is_scheduled=True))
-    if not wait_until(has_run, RUN_SECONDS, interval=2):
+    if not poll(has_run, RUN_SECONDS, interval=2):
         team.history.fail(
             "Result", f"the scheduled service has not succeeded {RUN_SECONDS} s after {result}"
         )
@@ -34,7 +34,7 @@ def run(team):
         )
 
     result = releases.release(team, lambda project: replace(project, is_scheduled=False))
-    if not wait_until(lambda: not objects(), 60, interval=2):
+    if not poll(lambda: not objects(), 60, interval=2):
         team.history.fail(
             "Growth", f"objects of the scheduled service stay after its removal: {result}"
         )

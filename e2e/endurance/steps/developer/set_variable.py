@@ -19,7 +19,7 @@ def run(team, defect="none"):
     if defect != "none":
         team.history.add_problem(f"a variable gives the release the defect {defect}")
         result = variables.attempt(team, f"set DEFECT={defect}")
-        if result.status in (0, None):
+        if result.ok or result.timed_out:
             team.history.fail(
                 "Result", f"a variable gives the release the defect {defect}, but {result}"
             )

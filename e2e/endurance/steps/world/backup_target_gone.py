@@ -4,7 +4,8 @@ needs an alert.
 
 import backups
 from checkers import alarm
-from history import now, wait_until
+from history import now
+from lab.waiting import poll
 from provider import BACKUP_DIRECTORY, MACHINE
 
 EXCLUDES = ["backups"]
@@ -22,7 +23,7 @@ def run(team):
     team.network.must(MACHINE, f"mv {BACKUP_DIRECTORY} {BACKUP_DIRECTORY}.unmounted")
 
     # The next backup begins with the next minute.
-    wait_until(lambda: any(alert["at"] > since for alert in team.provider.alerts), 60)
+    poll(lambda: any(alert["at"] > since for alert in team.provider.alerts), 60)
     alarm.expect_alert(team, since, "backup", "scheduled backups fail")
 
     # A backup that was under way has created some directories again.

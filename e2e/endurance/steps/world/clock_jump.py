@@ -18,7 +18,7 @@ def run(team, weeks):
     team.history.add_problem("the clocks jump")
     offset = team.notes["clock offset"] = team.notes.get("clock offset", 0) + int(weeks) * WEEK
     for machine in (*team.cluster.hosts, *LAPTOPS):
-        team.network.lab("clock", machine, offset)
+        team.lab[machine].set_clock(offset)
 
     # Of a past day, the retention keeps only the last backup.
     if team.recovery_file and team.has_schedule:

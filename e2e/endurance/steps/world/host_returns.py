@@ -14,4 +14,4 @@ def run(team):
     (host,) = team.cluster.down()
     faults.end_absence(team)
     faults.regain(team, host)
-    team.network.lab("power", host, "on")
+    team.lab[host].power_on()

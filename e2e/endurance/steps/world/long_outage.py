@@ -5,11 +5,15 @@ import time
 import backups
 import faults
 import replicas
+from lab.hosts import Host
 
 EXCLUDES = ["everything"]
 WEIGHT = 6
-# The commands of the lab that take the host away, and bring it back.
-FAULTS = {"power-cut": ("power", "off", "on"), "partition": ("link", "down", "up")}
+# The functions that take the host away, and bring it back.
+FAULTS = {
+    "power-cut": (Host.power_off, Host.power_on),
+    "partition": (faults.disconnect, faults.connect),
+}
 
 
 def choose(team, random):
@@ -27,12 +31,12 @@ def precondition(team, host, fault):
 
 
 def run(team, host, fault):
-    command, stop, start = FAULTS[fault]
-    faults.take_away(team, host, f"{host} is gone ({fault})", (command, host, stop))
+    stop, start = FAULTS[fault]
+    faults.take_away(team, host, f"{host} is gone ({fault})", stop)
 
     # Only the new primaries have these writes, which must survive the return.
     team.wait_for_clients()
     time.sleep(backups.WRITING_SECONDS)
     faults.end_absence(team)
     faults.regain(team, host)
-    team.network.lab(command, host, start)
+    start(team.lab[host])

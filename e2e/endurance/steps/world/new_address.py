@@ -5,7 +5,7 @@ no other server.
 import faults
 import operations
 from cluster import BEHIND_NAT
-from history import wait_until
+from lab.waiting import poll
 
 EXCLUDES = ["everything"]
 choose = faults.choose_host
@@ -23,19 +23,18 @@ def addresses(cluster, host):
 
 def run(team, host):
     cluster = team.cluster
-    network = team.network
+    machine = team.lab[host]
     is_behind_nat = cluster.kind_of_network(host) in BEHIND_NAT
     faults.lose(team, host, f"{host} gets another address")
-    network.lab("renumber", network.router[host] if is_behind_nat else host)
-    network.read_addresses()
+    team.lab.renumber(machine.router.name if is_behind_nat else host)
     if is_behind_nat:
-        network.forward_ssh(host)
+        machine.forward_ssh()
 
     faults.regain(team, host)
     cluster.update_dns()
     # Orlop restarts when it notices another address, so the host can seem to have recovered before
     # that.
-    wait_until(lambda: network.private[host] in addresses(cluster, host), 30)
+    poll(lambda: machine.address in addresses(cluster, host), 30)
     team.wait_until_alone()
     if host == cluster.entry and not operations.other_server(team, host):
         operations.use_server(team, host)

@@ -9,10 +9,5 @@ precondition = faults.is_only_fault
 
 def run(team, host, seconds):
     faults.interrupt(
-        team,
-        host,
-        f"{host} is cut off",
-        ("link", host, "down"),
-        int(seconds) + 3,
-        ("link", host, "up"),
+        team, host, f"{host} is cut off", faults.disconnect, int(seconds) + 3, faults.connect
     )

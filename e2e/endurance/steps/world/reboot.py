@@ -1,6 +1,7 @@
 """A host shuts down in an orderly way, as for a new kernel, and starts again."""
 
 import faults
+from lab.hosts import Host
 
 EXCLUDES = ["hosts"]
 choose = faults.choose_time
@@ -8,6 +9,4 @@ precondition = faults.is_only_fault
 
 
 def run(team, host, seconds):
-    faults.interrupt(
-        team, host, f"{host} reboots", ("power", host, "shutdown"), seconds, ("power", host, "on")
-    )
+    faults.interrupt(team, host, f"{host} reboots", Host.shut_down, seconds, Host.power_on)

@@ -5,7 +5,7 @@ do harm.
 import time
 
 from checkers import alarm
-from history import wait_until
+from lab.waiting import poll
 
 WEIGHT = 6
 # Its agent tries all servers within this time.
@@ -23,7 +23,7 @@ def precondition(team):
 def run(team):
     host = retired(team)[0]
     host.is_up = True
-    team.network.lab("power", host.name, "on")
+    team.lab[host.name].power_on()
     time.sleep(SECONDS)
     if host.was_server:
         follow_alert(team, host)
@@ -37,12 +37,12 @@ def follow_alert(team, host):
         return next((alert for alert in alarm.firing(team) if advice in alert["text"]), None)
 
     team.history.add_problem(f"the removed server {host.name} runs")
-    alert = wait_until(find, alarm.ALERT_SECONDS)
+    alert = poll(find, alarm.ALERT_SECONDS)
 
     # One that has learned of its removal forgets it when it restarts, and alerts when a later step
     # cuts it off.
     host.is_up = False
-    team.network.lab("power", host.name, "off")
+    team.lab[host.name].power_off()
     if alert:
         # The server that has sent it cannot end it.
         team.provider.alerts.append({**alert, "status": "resolved"})
