@@ -9,6 +9,7 @@ from lab import cgroups, images, needs
 from lab.cluster import Cluster
 from lab.commands import Argument, Process, Program, run
 from lab.images import Image
+from lab.waiting import WaitTimeout
 
 DEFAULT_NODES = 3
 _ports = itertools.count(7443, 10)
@@ -42,7 +43,11 @@ class LocalCluster(Cluster):
         self.process = up.start(
             "--data-dir", self.data_dir, "--port", self.port, "--nodes", self.nodes, *self.flags
         )
-        self.process.wait_for_output("ready after")
+        try:
+            self.process.wait_for_output("ready after")
+        except WaitTimeout:
+            self.stop()
+            raise
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
         """Sends a signal to `orlop up`, and waits until it has ended."""
