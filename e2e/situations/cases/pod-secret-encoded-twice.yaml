@@ -2,6 +2,7 @@
 # source: https://github.com/1Password/connect-helm-charts/issues/94
 # ask: deployment/connector
 # verdict: problem
+# gate: true
 # chain: [container exits with 1, its file has base64 instead of JSON, a value that was encoded already was put into stringData]
 # cause: {object: secret/service-login, field: data}
 # says: ['(base.?64|encod).{0,60}\b(twice|again|two times|second time)\b|\b(twice|doubl[ey]|already|still|itself)\b.{0,40}(base.?64|encod)|\b(is|looks like|seems to be|contains|holds|has) (valid )?base.?64|stringData']

@@ -2,6 +2,7 @@
 # source: https://github.com/telepresenceio/telepresence/pull/1400
 # ask: deployment/reloader
 # verdict: notice
+# gate: true
 # chain: [API requests are forbidden, the rule is for the core group, Deployments are in the group apps]
 # cause: {object: role/workload-access, field: 'rules[0].apiGroups'}
 # says: ['\bapps\b', 'apiGroups|\bcore\b|empty|""|\[''''\]|(wrong|other|different) (API )?group']

@@ -2,6 +2,7 @@
 # source: https://github.com/envoyproxy/gateway/issues/792
 # ask: httproute/shop
 # verdict: problem
+# gate: true
 # chain: [the backend of the route is invalid, it is in another namespace, that has no ReferenceGrant for the route]
 # cause: {object: service/cart, field: metadata.namespace}
 # says: ['Reference ?Grant', '${NS}-b']
