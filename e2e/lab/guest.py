@@ -105,7 +105,7 @@ class Guest:
         # QEMU has the file open, so it must keep its size.
         run("sh", "-c", 'tar -c -C "$1" "$2" 1<>"$0"', archive, source.parent, source.name)
         self.shell(
-            f"blockdev --flushbufs {TRANSFER_DISK}; tar -xo -b 2048 -f {TRANSFER_DISK} -C {folder}",
+            f"blockdev --flushbufs {TRANSFER_DISK}; tar -xom -b2048 -f {TRANSFER_DISK} -C {folder}",
             timeout=TIMEOUT,
         )
 
