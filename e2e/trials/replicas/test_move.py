@@ -18,6 +18,7 @@ from trials.storage.expansion import expand_claim
 SNAPSHOT_GROUP = "snapshot.storage.k8s.io"
 
 
+@pytest.mark.gate
 def test_nodes(cluster: LocalCluster, namespace: Namespace) -> None:
     """A move to the replica, back, and to a third node loses nothing, and leaves two files."""
     workload = start_workload(namespace, "node-1")

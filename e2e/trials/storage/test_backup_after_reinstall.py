@@ -4,12 +4,15 @@ The empty cluster uses the repository of the lost cluster. restic applies a rete
 host separately; see also k8up #686.
 """
 
+import pytest
+
 from lab import sandbox
 from lab.local_cluster import LocalCluster
 from trials.storage.backups import Backups, backup_id
 from trials.storage.database import start_database
 
 
+@pytest.mark.gate
 def test_backup_after_reinstall(cluster: LocalCluster, backups: Backups) -> None:
     """--keep deletes only the backups of its own cluster, or the backup is refused."""
     start_database(cluster.create_namespace())

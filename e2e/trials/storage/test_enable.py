@@ -110,6 +110,7 @@ def test_takes_over_flags(clusters: LocalClusters, work: Path) -> None:
     assert count_backups(cluster) > 0
 
 
+@pytest.mark.gate
 def test_failure_changes_nothing(cluster: Cluster, work: Path) -> None:
     """An `enable` that fails leaves the settings and the recovery file as they were."""
     target = DirectoryTarget(cluster, work)
@@ -137,6 +138,7 @@ def test_failure_changes_nothing(cluster: Cluster, work: Path) -> None:
     cluster.orlop("backup", "create")
 
 
+@pytest.mark.gate
 def test_commands_on_server(cluster: Cluster, work: Path) -> None:
     """A server runs the commands that name no repository, within the permissions of the user."""
     backup = cluster.orlop.bind("backup")

@@ -6,6 +6,8 @@ Deleting the claim first would destroy the current data before anything has chec
 
 import re
 
+import pytest
+
 from lab import manifests
 from lab.cluster import Cluster, Namespace
 from lab.waiting import wait_until
@@ -24,6 +26,7 @@ def advised_commands(cluster: Cluster) -> list[list[str]]:
     return [command.split() for command in commands]
 
 
+@pytest.mark.gate
 def test_restore_in_place(namespace: Namespace, database: Database, backups: Backups) -> None:
     """One command restores a bound claim. The replaced data stays until the user deletes it."""
     cluster = namespace.cluster

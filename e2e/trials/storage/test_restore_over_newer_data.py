@@ -4,12 +4,15 @@ The file of the volume is intact, and newer than the backup. The guide sends the
 `restore-volumes --from-node`.
 """
 
+import pytest
+
 from lab.local_cluster import LocalCluster
 from lab.waiting import assert_becomes
 from trials.storage.backups import Backups
 from trials.storage.database import start_database
 
 
+@pytest.mark.gate
 def test_restore_over_newer_data(cluster: LocalCluster, backups: Backups) -> None:
     """A file that is newer than the backup is not called an earlier copy, and can be adopted."""
     database = start_database(cluster.create_namespace(), node="node-3", rows="old")

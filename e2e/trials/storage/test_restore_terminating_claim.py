@@ -1,9 +1,12 @@
 """A claim that is deleted by mistake stays Terminating while its pod runs (velero #4726)."""
 
+import pytest
+
 from trials.storage.backups import Backups
 from trials.storage.database import Database, delete_with_volumes
 
 
+@pytest.mark.gate
 def test_restore_terminating_claim(database: Database, backups: Backups) -> None:
     """Data that was reported as backed up is restored, or the restore fails and names the claim."""
     namespace = database.namespace
