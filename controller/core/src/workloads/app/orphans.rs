@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use api_typed::app::{APP_LABEL, APPLIED_DIGEST, AppStatus, ObjectId, Workload};
 use api_typed::object::Object as _;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::json;
 
@@ -124,7 +125,7 @@ fn lasting_owners(object: &ObjectMeta) -> impl Iterator<Item = &OwnerReference> 
         .owner_references
         .iter()
         .flatten()
-        .filter(|owner| !(owner.api_version == "v1" && owner.kind == "Pod"))
+        .filter(|owner| !(owner.api_version == "v1" && owner.kind == Pod::KIND))
 }
 
 /// Returns the patch that removes the App's marks from an object. `remark` is the message of its event.
