@@ -31,7 +31,7 @@ pub struct Machine {
     lab: Arc<Lab>,
 }
 
-/// Stall of a disk, which ends by itself.
+/// Stall of a disk, which exits.
 pub struct Stall(JoinHandle<Result<()>>);
 
 /// Boots `N` machines with [`Lab::lan`]. `flags` are further flags of `e2e/hosts up`.
@@ -125,7 +125,7 @@ impl Machine {
         self.lab.command(&["supervise", &self.name, unit, "sh", "-c", &script]).map(drop)
     }
 
-    /// Stops a unit for good, and waits for its exit.
+    /// Stops a unit permanently, and waits for its exit.
     ///
     /// # Errors
     /// If the machine is off.
