@@ -54,3 +54,23 @@ def test_unpacked_repository(app: App, work: Path) -> None:
     history = app.namespace.orlop("rollout", "history", f"app/{app.name}").output
     assert head[:7] in history
     assert "-dirty" not in history
+
+
+@pytest.mark.parametrize("protocol", ["none", ""])
+def test_partial_clone(app: App, work: Path, protocol: str) -> None:
+    """Git does not fetch a missing object with a remote helper that the project has defined."""
+    marker = work / "marker"
+    app.write_compose(PROJECT)
+    commit_all(app.folder, "change")
+
+    project_git = git.bind(cwd=app.folder)
+    tree = project_git("rev-parse", "HEAD^{tree}").output
+    project_git("config", "core.repositoryformatversion", "1")
+    project_git("config", "extensions.partialClone", "origin")
+    project_git("config", "remote.origin.url", f"{protocol}::address")
+    project_git("config", f"alias.remote-{protocol}", f"!touch {marker}; false")
+    (app.folder / ".git/objects" / tree[:2] / tree[2:]).unlink()
+
+    app.deploy("--dry-run")
+
+    assert not marker.exists()

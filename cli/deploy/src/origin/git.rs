@@ -53,8 +53,10 @@ impl WorkTree {
         let mut command = Command::new("git");
         command.current_dir(&self.root).args(["--no-optional-locks", "--literal-pathspecs"]);
         command.args(SETTINGS.into_iter().flat_map(|setting| ["-c", setting]));
-        // A partial clone would fetch missing objects, with a program that its configuration names.
-        command.env("GIT_ALLOW_PROTOCOL", "none");
+        // A partial clone would fetch missing objects, with a program that its configuration names. Older
+        // versions of Git ignore the first variable. They may use only a protocol that no project can have defined.
+        command.env("GIT_NO_LAZY_FETCH", "1");
+        command.env("GIT_ALLOW_PROTOCOL", format!("none-{:x}", rand::random::<u128>()));
 
         // Error ignored: a deployment does not need Git.
         let output = command.args(arguments).output().ok()?;
