@@ -1,12 +1,11 @@
 """Hosts that ask for a reboot, as Debian's unattended upgrades do."""
 
-import time
-
 import pytest
 
 from lab.hosts import Lab, Labs
 from lab.waiting import assert_becomes, eventually
 from trials.hosts.laptop import get, start_deployment, status
+from trials.hosts.reboots import ask_for_reboot, open_window_flags
 
 pytestmark = pytest.mark.needs("sshd")
 
@@ -20,20 +19,15 @@ def test_auto_reboot(labs: Labs) -> None:
     lab = labs.internet("a=public b=public laptop=home")
     orlop = lab.laptop.orlop
     lab.add_nodes("a", "b")
-    for name in ("a", "b"):
-        # Only the lab's stand-in for systemctl may ever be asked to reboot.
-        lab[name].shell('grep -q systemd.py "$(command -v systemctl)"; touch /run/reboot-required')
     start_deployment(lab, replicas=2)
 
-    # The change of its Node makes each agent look for the file at once.
-    orlop("annotate", "node", "a", "b", "example.com/look=now")
+    ask_for_reboot(lab["a"])
+    ask_for_reboot(lab["b"])
     for attempt in eventually(20):
         with attempt:
             assert "asks for a reboot" in status(lab)
 
-    hour = time.gmtime().tm_hour
-    window = f"{(hour - 1) % 24:02}:00-{(hour + 2) % 24:02}:00"
-    enable = orlop.bind("node", "auto-reboot", "enable", "--window", window, "--time-zone=UTC")
+    enable = orlop.bind("node", "auto-reboot", "enable", *open_window_flags())
     result = enable(check=False)
     assert not result.ok
     assert "no quorum" in result.output

@@ -1,7 +1,6 @@
 """A preview has a pod without a controller, on a host that needs a reboot."""
 
 import re
-import time
 
 import pytest
 
@@ -9,6 +8,7 @@ from lab.commands import Program
 from lab.hosts import Labs
 from lab.installation import start_demo_pod
 from lab.waiting import wait_until
+from trials.hosts.reboots import ask_for_reboot, open_window_flags
 from trials.security.tenants import create_preview
 
 
@@ -31,15 +31,8 @@ def test_preview_stops_reboots(labs: Labs) -> None:
     job = create_preview(lab["a"].cluster().namespace("shop"))
     start_demo_pod(job.orlop, "web", "b", job.name)
 
-    # Only the lab's systemctl may get the request: it just records a reboot.
-    lab["b"].shell('grep -q simulation "$(command -v systemctl)"')
-
-    # A change of the Node makes its agent look for the file at once.
-    lab["b"].run("touch", "/run/reboot-required")
-    orlop("annotate", "node", "b", "example.com/look=now")
-    hour = time.gmtime().tm_hour
-    window = f"{(hour - 1) % 24:02}:00-{(hour + 2) % 24:02}:00"
-    orlop("node", "auto-reboot", "enable", "--window", window, "--time-zone", "UTC", "--yes")
+    ask_for_reboot(lab["b"])
+    orlop("node", "auto-reboot", "enable", *open_window_flags(), "--yes")
 
     outcome = wait_until(
         lambda: re.search("Ended|Rebooting", reboot_state(orlop)),
