@@ -4,7 +4,7 @@ from lab import manifests
 from lab.guest import Guest
 from vm import two_nodes
 
-SIZES = {"small": "32Mi", "large": two_nodes.THIN_SIZE}
+SIZES = {"small": "32Mi", "large": manifests.DEFAULT_VOLUME_SIZE}
 NFS_STACKS = """
 for thread in $(grep -lx nfs /proc/[0-9]*/task/*/comm); do head -n 8 "${thread%comm}stack"; done
 """

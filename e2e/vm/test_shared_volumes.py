@@ -15,7 +15,7 @@ def test_shared_volumes(guest: Guest) -> None:
     two_nodes.start(guest)
     two_nodes.apply(
         guest,
-        manifests.claim("shared", two_nodes.THIN_SIZE, accessModes=["ReadWriteMany"]),
+        manifests.claim("shared", accessModes=["ReadWriteMany"]),
         two_nodes.pod("local", "node-1", "shared"),
         two_nodes.pod("stranger", "node-2"),
         two_nodes.pod("host", "node-2", hostNetwork=True),
@@ -64,7 +64,7 @@ def test_move_of_replicated_volume(guest: Guest) -> None:
     two_nodes.start(guest)
     two_nodes.apply(
         guest,
-        manifests.claim("replicated", two_nodes.THIN_SIZE, {"orlop.dev/replicate": "true"}),
+        manifests.claim("replicated", annotations={"orlop.dev/replicate": "true"}),
         two_nodes.pod("database", None, "replicated", affinity=affinity),
     )
     two_nodes.wait_until_ready(guest, "pod/database")

@@ -7,9 +7,6 @@ from lab.api import Object
 from lab.commands import Program
 from lab.guest import ORLOP, Guest
 
-# A volume of this size is thin like a volume of the default size, but is cheaper to emulate.
-THIN_SIZE = "1Gi"
-
 
 def start(guest: Guest) -> None:
     # The firewalls of ufw and Docker are not the subject of these tests.

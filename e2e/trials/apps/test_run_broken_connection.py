@@ -2,10 +2,9 @@
 
 from pathlib import Path
 
-from lab import images
-from lab.app import App
 from lab.local_cluster import LocalClusters
 from trials.apps.programs import IDLE_DATABASE
+from trials.images.builds import create_project
 
 DUMP = ["db", "sh", "-c", "echo part; sleep 600"]
 
@@ -13,8 +12,7 @@ DUMP = ["db", "sh", "-c", "echo part; sleep 600"]
 def test_run_broken_connection(clusters: LocalClusters, work: Path) -> None:
     """`compose run` and `compose exec` end, and their exit status is not 0."""
     cluster = clusters.start()
-    app = App(cluster.create_namespace(), work / "checkout")
-    app.load_image(images.busybox())
+    app = create_project(cluster, work)
     app.write_compose(IDLE_DATABASE)
     app.deploy()
 

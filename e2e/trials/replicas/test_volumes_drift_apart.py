@@ -8,10 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from lab import images
-from lab.app import App
 from lab.hosts import Lab
 from lab.installation import install
+from trials.images.builds import create_project
 from trials.replicas.claims import Claim
 from trials.replicas.files import needs_e2fsprogs
 from trials.replicas.workloads import uncordon
@@ -44,8 +43,7 @@ SPACE_REPORT_SECONDS = 20
 def test_volumes_drift_apart(lab: Lab, work: Path) -> None:
     """Volumes that one service needs stay on one node, so the unchanged project still deploys."""
     cluster = install(lab.hosts[:1], lab.hosts)
-    app = App(cluster.create_namespace(), work / "checkout")
-    app.load_image(images.busybox())
+    app = create_project(cluster, work)
     rows = Claim(app.namespace, "rows")
     uploads = Claim(app.namespace, "uploads")
     app.write_compose(FIRST_RELEASE)
