@@ -40,6 +40,7 @@ def measure(database: Postgres, entry: Host) -> Measurement:
     return Measurement(int(rate), microseconds / 1e6)
 
 
+@pytest.mark.timeout(1800 + 60 * ROUNDS)
 def test_pgbench(labs: Labs) -> None:
     """With a replica, pgbench keeps 0.9 of its rate, and no transaction takes more than 1 s."""
     # The hosts have no disks of their own, because a second loop device would distort the rates.

@@ -30,6 +30,7 @@ MAX_OUTAGE_SECONDS = 90
 MAX_LOSS_SECONDS = 10
 
 
+@pytest.mark.timeout(1800 + 300 * ROUNDS)
 def test_power_cuts(lab: Lab) -> None:
     """After a power cut, the database answers within 90 s, is intact, and lacks at most 10 s.
 
