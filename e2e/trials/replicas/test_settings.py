@@ -5,6 +5,8 @@ A replica that has ended must give its space back (longhorn#2461).
 
 import re
 
+import pytest
+
 from lab import manifests
 from lab.app import App
 from lab.cluster import Namespace
@@ -41,6 +43,7 @@ volumes:
 """
 
 
+@pytest.mark.gate
 def test_claims(cluster: LocalCluster, namespace: Namespace) -> None:
     """An annotation or a class adds a replica without a restart. Its end leaves no file behind."""
     workload = start_workload(namespace, "node-1", annotations={})
