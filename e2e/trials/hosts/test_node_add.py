@@ -6,16 +6,12 @@ import time
 
 import pytest
 
+from lab import manifests
 from lab.hosts import Lab, Labs
-from lab.waiting import scaled
+from trials.hosts.laptop import root_at, start_deployment, timeout_flag
 
 PASSWORD = "it is'secret"
-CLAIM_ON_WORKER = {
-    "apiVersion": "v1",
-    "kind": "PersistentVolumeClaim",
-    "metadata": {"name": "data", "annotations": {"volume.kubernetes.io/selected-node": "w"}},
-    "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
-}
+CLAIM_ON_WORKER = manifests.claim("data", annotations={"volume.kubernetes.io/selected-node": "w"})
 
 log = logging.getLogger(__name__)
 
@@ -43,31 +39,22 @@ def refusal(lab: Lab, *arguments: str, stdin: str | None = None) -> str:
     return result.output
 
 
-def root_at(lab: Lab, host: str) -> str:
-    return f"root@{lab[host].public_address}"
-
-
-def timeout_flag() -> str:
-    return f"--timeout={scaled(90):g}s"
-
-
 def create_three_servers(lab: Lab) -> None:
     started = time.monotonic()
     address = lab["a"].public_address
     lab.add_nodes("a", flags=["--new-cluster", "--context", "lab", "--address", address])
     lab.add_nodes("b", "c", flags=["--server"])
 
-    lab.laptop.orlop("create", "deployment", "web", "--image=orlop.dev/demo:v1", "--replicas=3")
-    lab.laptop.orlop("rollout", "status", "deployment/web", timeout_flag())
+    start_deployment(lab, replicas=3)
     log.info("three servers and an application took %.0f s", time.monotonic() - started)
 
 
 def refusals_leave_the_host_unchanged(lab: Lab) -> None:
-    worker = root_at(lab, "w")
+    worker = root_at(lab["w"])
     assert "expected [USER@]HOST" in refusal(lab, "add", "--", "-oProxyCommand=id")
     assert "already has a node or server named b" in refusal(lab, "add", worker, "--name", "b")
     assert "not an executable for Linux" in refusal(lab, "add", worker, "--binary", "/etc/passwd")
-    assert "of another cluster" in refusal(lab, "add", root_at(lab, "b"), "--new-cluster")
+    assert "of another cluster" in refusal(lab, "add", root_at(lab["b"]), "--new-cluster")
 
     assert not lab["w"].path("/etc/orlop").exists()
     assert "orlop" not in lab["w"].run("ls", "-A", "/usr/local/bin").stdout
@@ -101,16 +88,16 @@ def add_worker_with_sudo(lab: Lab) -> None:
 def remove_worker_with_volume(lab: Lab) -> None:
     orlop = lab.laptop.orlop
     orlop("apply", "-f", "-", stdin=json.dumps(CLAIM_ON_WORKER))
-    orlop("wait", "pvc/data", "--for", "jsonpath={.status.phase}=Bound", timeout_flag())
+    orlop("wait", "pvc/data", "--for", "jsonpath={.status.phase}=Bound", timeout_flag(90))
 
     assert "default/data" in refusal(lab, "remove", "w")
     orlop("node", "remove", "a", "--dry-run")
     assert "still counts as running" in refusal(lab, "remove", "w", "--dead")
 
-    orlop("annotate", "node", "w", "--overwrite", f"orlop.dev/ssh-destination={root_at(lab, 'b')}")
+    orlop("annotate", "node", "w", "--overwrite", f"orlop.dev/ssh-destination={root_at(lab['b'])}")
     assert "it is node b" in refusal(lab, "remove", "w")
 
-    orlop("node", "remove", "w", "--ssh", root_at(lab, "w"), "--abandon-volumes")
+    orlop("node", "remove", "w", "--ssh", root_at(lab["w"]), "--abandon-volumes")
     assert not lab["w"].path("/usr/local/bin/orlop").exists()
     assert not lab["w"].path("/etc/orlop").exists()
     assert lab["w"].run("pgrep", "-a", "orlop", check=False).output == ""
@@ -126,7 +113,7 @@ def remove_server_and_add_it_again(lab: Lab) -> None:
 def remove_dead_server(lab: Lab) -> None:
     orlop = lab.laptop.orlop
     lab["c"].set_link(up=False)
-    orlop("wait", "node/c", "--for", "condition=Ready=Unknown", timeout_flag())
+    orlop("wait", "node/c", "--for", "condition=Ready=Unknown", timeout_flag(90))
 
     assert "would lose its quorum" in refusal(lab, "remove", "b")
 
