@@ -4,6 +4,8 @@ PostgreSQL 18 declares the parent of the directory that 17 declared, and users w
 tag found an empty database (docker-library/postgres#1400).
 """
 
+import pytest
+
 from lab import images
 from lab.app import App
 from trials.apps.releases import undo
@@ -19,6 +21,7 @@ services:
 """
 
 
+@pytest.mark.gate
 def test_image_volume_moves(app: App) -> None:
     """The new image keeps the rows or needs a confirmation, and an undo brings the rows back."""
     app.load_image(images.busybox("db:17", Volumes={"/var/lib/db/data": {}}))
