@@ -16,6 +16,7 @@ const OWN_FILE: &str = "orlop/src/tests/flag_coverage.rs";
 fn test_part<'a>(path: &Path, text: &'a str) -> &'a str {
     let is_test_file = path.starts_with("e2e/src")
         || path.starts_with("e2e/clients/orlop")
+        || path.starts_with("e2e/trials")
         || path.ends_with("tests.rs")
         || path.iter().any(|name| name == "tests");
     if is_test_file { text } else { text.split_once("mod tests {").map_or("", |(_, tests)| tests) }
@@ -25,7 +26,7 @@ fn test_part<'a>(path: &Path, text: &'a str) -> &'a str {
 fn flags_in(path: &Path, text: &str) -> BTreeSet<String> {
     let comment = match path.extension().and_then(|extension| extension.to_str()) {
         Some("rs") => "//",
-        Some("txt" | "sh") => "#",
+        Some("txt" | "sh" | "py") => "#",
         _ => return BTreeSet::new(),
     };
     let mut flags = BTreeSet::new();
@@ -81,6 +82,7 @@ fn only_whole_flags_in_test_code_count() {
     let command = Command::new("orlop").subcommand(serve);
     let counts = |path: &str, text: &str| untested(&command, &flags_in(Path::new(path), text)).is_empty();
     assert!(counts("e2e/clients/orlop/a.txt", "$ orlop serve --port 1"));
+    assert!(counts("e2e/trials/apps/test_a.py", r#"app.orlop("serve", "--port", 1)"#));
     assert!(counts("a/tests/b.rs", r#"run("https://host", "--port=1")"#));
     assert!(counts("a/src/b.rs", r#"mod tests { run("--port") }"#));
     assert!(!counts("a/src/b.rs", r#"run("--port"); mod tests { }"#));
