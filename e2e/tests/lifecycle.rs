@@ -100,7 +100,8 @@ fn snapshot(dir: &ClusterDir, name: &str) -> Result<HostResources> {
 /// Waits until the workload is complete: all objects exist, all pods are ready, and the service responds.
 fn check_workload(cluster: &Cluster) -> Result<Kubectl> {
     let kubectl = cluster.kubectl()?;
-    kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=60s"])?;
+    // Each new node first packs the debug binary into the demo image, which can take a minute beside other tests.
+    kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=180s"])?;
     kubectl.until("configmap/stored", "{.data.a}", "b")?;
     let address = kubectl.path("service/web", "{.spec.clusterIP}")?.parse()?;
     let netns = cluster.netns(1)?;
