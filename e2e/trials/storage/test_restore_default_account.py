@@ -18,6 +18,8 @@ def test_restore_default_account(database: Database, backups: Backups) -> None:
     backups.create()
     delete_with_volumes(namespace)
 
+    # Otherwise the restore could be faster than the controller, and would have nothing to merge.
+    namespace.cluster.create_namespace(namespace.name)
     backups.restore_namespace(namespace.name)
 
     account = namespace.api.get(path)
