@@ -52,6 +52,10 @@ def remove_lying_node(cluster: Cluster, node: str, work: Path, files: Mapping[st
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
 
+    # With another machine ID, the command would refuse the host before it reads the files.
+    machine_id = cluster.api.get(f"/api/v1/nodes/{node}")["status"]["nodeInfo"]["machineID"]
+    (fake_host / "etc/machine-id").write_text(f"{machine_id}\n")
+
     ssh = fake_host / "bin/ssh"
     ssh.write_text(FAKE_SSH)
     ssh.chmod(0o755)
