@@ -39,7 +39,17 @@ def test_preview_passes_host_firewall(labs: Labs) -> None:
 
     job.apply(pod("client", SLEEP, nodeName=preview_node.name))
     job.wait_until_running("client")
-    address = cluster.node_addresses()[protected.name]
+
+    # A tunnel that is not up yet would also keep the pod from the program.
+    job.apply(pod("neighbour", "httpd -f -p 8080 -h /etc", nodeName=protected.name))
+    neighbour = job.wait_until_running("neighbour")["status"]["podIP"]
+    fetch = f"timeout 2 wget -qO- {neighbour}:8080/hostname"
+    wait_until(lambda: job.exec("client", fetch, check=False).ok, "the nodes are connected")
+
+    # The host also has addresses in the tunnel and in the pod network.
+    links = protected.run("ip", "-json", "-4", "address").json()
+    addresses = {entry["local"] for link in links for entry in link["addr_info"]}
     for _ in ticks(15, interval=1):
-        answer = job.exec("client", f"timeout 2 wget -qO- {address}:{PRIVATE_PORT} || true")
-        assert "of-the-host" not in answer.stdout
+        for address in sorted(addresses):
+            answer = job.exec("client", f"timeout 2 wget -qO- {address}:{PRIVATE_PORT} || true")
+            assert "of-the-host" not in answer.stdout, address
