@@ -1,7 +1,6 @@
 """A GitOps controller applies a StatefulSet while its volume is being restored (velero #7487)."""
 
 import signal
-import time
 
 from lab.local_cluster import LocalCluster
 from lab.waiting import wait_until
@@ -12,7 +11,7 @@ VOLUME_FILES = "nodes/*/local-volumes/**/*"
 
 
 def test_restore_while_applied(cluster: LocalCluster, database: Database, backups: Backups) -> None:
-    """If the restore exits with 0, the pod has the data."""
+    """The StatefulSet is refused during the restore, so no pod starts with an empty volume."""
     namespace = database.namespace
     database.shell("head -c 3000000 /dev/urandom >table")
     backups.create()
@@ -29,12 +28,11 @@ def test_restore_while_applied(cluster: LocalCluster, database: Database, backup
 
         # The pause stands for the time that a large volume takes.
         restore.send_signal(signal.SIGSTOP)
-        namespace.apply(stateful_set())
-        wait_until(namespace.pods, "the StatefulSet has its pod")
-        time.sleep(1)
+        applied = namespace.apply(stateful_set(), check=False)
         restore.send_signal(signal.SIGCONT)
-        result = restore.wait(check=False)
+        restore.wait()
 
-    if result.ok:
-        namespace.wait_until_running(database.pod)
-        assert database.rows() == "orders", result
+    assert not applied.ok
+    assert "is being restored" in applied.output
+    namespace.wait_until_running(database.pod)
+    assert database.rows() == "orders"
