@@ -20,11 +20,13 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use jiff::Timestamp;
+use proto::tunnel::tunnel_server::TunnelServer;
 use rustls::pki_types::CertificateDer;
 use store::{CallerId, PEER_PROTOCOL};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::server::TlsStream;
+use tower::Service as _;
 
 use crate::audit_log::PeerAddress;
 use crate::client_certificate::certified_key;
@@ -419,7 +421,7 @@ async fn route(
     state: &Arc<ServerState>,
     peer: &ConnectionIdentity,
     origin: Origin,
-    request: Request<Incoming>,
+    mut request: Request<Incoming>,
 ) -> Response<ServerBody> {
     if let Some(response) = other_clusters::answer(state, origin, request.uri().path()) {
         return response;
@@ -434,15 +436,14 @@ async fn route(
         return state.handle(request, peer).await;
     }
 
-    let mut request = request.map(tonic::body::Body::new);
     let access = peer.caller().map(|caller| state.check_request(caller));
     let mut session = None;
-    let response = if request.uri().path().starts_with(PEER_PATH) {
+    let result = if request.uri().path().starts_with(PEER_PATH) {
         // The store refuses a removed member itself, with the error by which that member learns of its removal.
         if let (Some(member), Some(Ok(()) | Err(Revocation::ServerRemoved))) = (member_of(peer), access) {
             request.extensions_mut().insert(member);
         }
-        state.store.peer_service().serve(request).await
+        state.store.peer_service().call(request).await
     } else {
         // If this server does not know a fresh claim yet, the agent tries again.
         if let (Some(caller), Some(Ok(()))) = (peer.caller(), access)
@@ -453,9 +454,14 @@ async fn route(
         }
         let service =
             tunnel::TunnelService { tunnels: state.tunnels.clone(), heartbeats: state.heartbeats.clone() };
-        service.serve(request).await
+        TunnelServer::new(service).call(request).await
     };
-    response.map(|body| sessions::end_with(session, ServerBody::stream(body.map_err(BodyError::from)), false))
+    match result {
+        Ok(response) => response.map(|body| {
+            sessions::end_with(session, ServerBody::stream(body.map_err(BodyError::from)), false)
+        }),
+        Err(never) => match never {},
+    }
 }
 
 #[cfg(test)]

@@ -14,15 +14,12 @@ use apiserver_core::User;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
-use proto::ResponseFuture;
 use proto::tunnel::{
-    Frame, HEARTBEATS, Heartbeat, HeartbeatAck, NodeHeartbeat, REGISTER, SESSION, SessionRequest, frame,
-    session_request,
+    Frame, Heartbeat, HeartbeatAck, NodeHeartbeat, SessionRequest, frame, session_request, tunnel_server,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming, body::Body};
-use tower::service_fn;
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::heartbeats::NodeHeartbeats;
 
@@ -119,6 +116,7 @@ pub enum SessionOpenError {
 }
 
 /// gRPC service for node agents, on the TLS port.
+#[derive(Clone)]
 pub(crate) struct TunnelService {
     pub(crate) tunnels: Arc<TunnelRegistry>,
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
@@ -312,22 +310,16 @@ impl SessionOpenError {
 
 // === impl TunnelService ===
 
-impl TunnelService {
-    /// Responds to a call of an agent.
-    pub(crate) fn serve(&self, request: http::Request<Body>) -> ResponseFuture<'_> {
-        if REGISTER.matches(&request) {
-            REGISTER.serve_exchange(request, service_fn(move |call| self.register(call)))
-        } else if SESSION.matches(&request) {
-            SESSION.serve_exchange(request, service_fn(move |call| self.session(call)))
-        } else {
-            HEARTBEATS.serve_exchange(request, service_fn(move |call| self.heartbeats(call)))
-        }
-    }
+#[tonic::async_trait]
+impl tunnel_server::Tunnel for TunnelService {
+    type RegisterStream = ResponseStream<SessionRequest>;
+    type SessionStream = ResponseStream<Frame>;
+    type HeartbeatsStream = ResponseStream<HeartbeatAck>;
 
     async fn register(
         &self,
         request: Request<Streaming<Heartbeat>>,
-    ) -> Result<Response<ResponseStream<SessionRequest>>, Status> {
+    ) -> Result<Response<Self::RegisterStream>, Status> {
         let node = Arc::<str>::from(authenticated_node(&request)?);
         check_version(&request)?;
 
@@ -367,7 +359,7 @@ impl TunnelService {
     async fn session(
         &self,
         request: Request<Streaming<Frame>>,
-    ) -> Result<Response<ResponseStream<Frame>>, Status> {
+    ) -> Result<Response<Self::SessionStream>, Status> {
         let node = authenticated_node(&request)?;
         let id = request
             .metadata()
@@ -389,7 +381,7 @@ impl TunnelService {
     async fn heartbeats(
         &self,
         request: Request<Streaming<NodeHeartbeat>>,
-    ) -> Result<Response<ResponseStream<HeartbeatAck>>, Status> {
+    ) -> Result<Response<Self::HeartbeatsStream>, Status> {
         let user = request.extensions().get::<Arc<User>>().cloned().ok_or_else(not_a_node)?;
         let heartbeats = self.heartbeats.clone();
 

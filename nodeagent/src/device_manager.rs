@@ -20,15 +20,15 @@ use nodeagent_core::devices::{
     self, Allocation, Candidates, DeviceCount, NodeFile, NotEnoughDevices, PodDevices,
 };
 use nodeagent_core::dra;
+use proto::device_plugin::device_plugin_client::DevicePluginClient;
 use proto::device_plugin::{
-    ALLOCATE, AllocateRequest, ContainerAllocateRequest, ContainerPreferredAllocationRequest,
-    DevicePluginOptions, GET_PREFERRED_ALLOCATION, PRE_START_CONTAINER, PreStartContainerRequest,
-    PreferredAllocationRequest,
+    AllocateRequest, ContainerAllocateRequest, ContainerPreferredAllocationRequest, DevicePluginOptions,
+    PreStartContainerRequest, PreferredAllocationRequest,
 };
-use proto::{Message, Method};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, watch};
+use tonic::transport::Channel;
 
 use crate::unix_grpc;
 
@@ -165,7 +165,9 @@ impl DeviceManager {
         };
         if plugin.options.pre_start_required {
             let message = PreStartContainerRequest { devices_ids: allocation.ids.clone() };
-            plugin.call(PRE_START_CONTAINER, message).await?;
+            plugin
+                .call(message, |mut client, request| async move { client.pre_start_container(request).await })
+                .await?;
         }
         Ok(allocation)
     }
@@ -211,7 +213,8 @@ impl Plugin {
         let message = AllocateRequest {
             container_requests: vec![ContainerAllocateRequest { devices_ids: ids.clone() }],
         };
-        let response = self.call(ALLOCATE, message);
+        let response =
+            self.call(message, |mut client, request| async move { client.allocate(request).await });
         let response = response.await?.container_responses.into_iter().next();
         let response = response.ok_or_else(|| tonic::Status::internal("Allocate returned no container"))?;
         let named = response.cdi_devices.into_iter().map(|it| it.name);
@@ -248,16 +251,22 @@ impl Plugin {
             allocation_size: i32::try_from(candidates.count).unwrap_or(i32::MAX),
         };
         let message = PreferredAllocationRequest { container_requests: vec![container] };
-        let response = self.call(GET_PREFERRED_ALLOCATION, message);
+        let response = self.call(message, |mut client, request| async move {
+            client.get_preferred_allocation(request).await
+        });
         Ok(response.await?.container_responses.into_iter().next().unwrap_or_default().device_i_ds)
     }
 
-    async fn call<Q: Message + 'static, R: Message + Default + 'static>(
+    async fn call<Q, R, F>(
         &self,
-        method: Method<Q, R>,
         message: Q,
-    ) -> Result<R, tonic::Status> {
-        unix_grpc::call(&self.socket, method, message, CALL_TIMEOUT).await
+        method: impl FnOnce(DevicePluginClient<Channel>, tonic::Request<Q>) -> F,
+    ) -> Result<R, tonic::Status>
+    where
+        F: Future<Output = Result<tonic::Response<R>, tonic::Status>>,
+    {
+        let method = |channel, request| method(DevicePluginClient::new(channel), request);
+        unix_grpc::call(&self.socket, message, CALL_TIMEOUT, method).await
     }
 }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use api_typed::heartbeat::NodeUsage;
 use futures::{Stream, StreamExt as _};
 use nodeagent_core::heartbeat::{ACK_TIMEOUT, Ack, Acks, HEARTBEAT_INTERVAL};
-use proto::tunnel::{HEARTBEATS, NodeHeartbeat};
+use proto::tunnel::NodeHeartbeat;
+use proto::tunnel::tunnel_client::TunnelClient;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -104,8 +105,9 @@ impl HeartbeatSender {
         let _close = closed.clone().drop_guard();
         let heartbeats = self.clone().heartbeats().take_until(closed.cancelled_owned());
 
-        let response = timeout(RECONNECT_TIMEOUT, HEARTBEATS.exchange(&channel, heartbeats)).await;
-        let mut acks = response.map_err(timed_out)??.into_inner();
+        let mut client = TunnelClient::new(channel);
+        let response = timeout(RECONNECT_TIMEOUT, client.heartbeats(heartbeats)).await.map_err(timed_out)?;
+        let mut acks = response?.into_inner();
 
         let entry = AckEntry { acks: &self.acks, address };
         loop {

@@ -14,8 +14,6 @@ mod endpoint_drain;
 mod eviction;
 mod executor;
 mod external_kubelet;
-#[cfg(test)]
-mod fake_grpc;
 mod heartbeat;
 mod history;
 pub mod hollow;

@@ -15,9 +15,8 @@ use std::time::Duration;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::stream::{FuturesUnordered, StreamExt};
 use nodeagent_core::lifecycle::Cause;
-use proto::plugin_registration::{
-    GET_INFO, InfoRequest, NOTIFY_REGISTRATION_STATUS, PluginInfo, RegistrationStatus,
-};
+use proto::plugin_registration::registration_client::RegistrationClient;
+use proto::plugin_registration::{InfoRequest, PluginInfo, RegistrationStatus};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 use tokio_util::task::TaskTracker;
@@ -149,7 +148,8 @@ async fn register_until_done(
 }
 
 async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), RegisterError> {
-    let info = unix_grpc::call(socket, GET_INFO, InfoRequest {}, CALL_TIMEOUT).await?;
+    let method = |channel, request| async { RegistrationClient::new(channel).get_info(request).await };
+    let info = unix_grpc::call(socket, InfoRequest {}, CALL_TIMEOUT, method).await?;
     let outcome = match handlers.iter().find(|handler| handler.plugin_type() == info.r#type) {
         Some(handler) => handler.register(socket, info).await.map_err(RegisterError::Refused),
         None => Err(RegisterError::UnsupportedType(info.r#type)),
@@ -161,7 +161,10 @@ async fn register(handlers: &[&dyn PluginHandler], socket: &Path) -> Result<(), 
     }
     let error = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
-    let notified = unix_grpc::call(socket, NOTIFY_REGISTRATION_STATUS, status, CALL_TIMEOUT).await;
+    let method = |channel, request| async {
+        RegistrationClient::new(channel).notify_registration_status(request).await
+    };
+    let notified = unix_grpc::call(socket, status, CALL_TIMEOUT, method).await;
     outcome.and(notified.map(drop).map_err(RegisterError::Registrar))
 }
 

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::pod;
 use proto::tunnel::{
-    Frame, Heartbeat, REGISTER, SESSION, SessionError, SessionRequest, frame, session_request,
+    Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -91,15 +91,16 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
     let closed = CancellationToken::new();
     let _close = closed.clone().drop_guard();
 
+    let mut client = TunnelClient::new(channel);
     let mut request = Request::new(heartbeats.take_until(closed.cancelled_owned()));
     request.metadata_mut().insert(version::METADATA_KEY, version::own().protocol.into());
-    let mut session_requests = REGISTER.exchange(&channel, request).await?.into_inner();
+    let mut session_requests = client.register(request).await?.into_inner();
 
     while let Some(session_request) = session_requests.message().await? {
-        let channel = channel.clone();
+        let client = client.clone();
         let pods = pods.clone();
         tokio::spawn(async move {
-            if let Err(status) = serve_session(channel, session_request, pods).await {
+            if let Err(status) = serve_session(client, session_request, pods).await {
                 tracing::debug!(%status, "a session failed");
             }
         });
@@ -108,14 +109,14 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
 }
 
 async fn serve_session(
-    channel: Channel,
+    mut client: TunnelClient<Channel>,
     session_request: SessionRequest,
     pods: Arc<PodManager>,
 ) -> Result<(), tonic::Status> {
     let (frames, mut out) = mpsc::channel(16);
     let mut request = Request::new(futures::stream::poll_fn(move |cx| out.poll_recv(cx)));
     request.metadata_mut().insert("orlop-session", session_request.session.into());
-    let mut incoming = SESSION.exchange(&channel, request).await?.into_inner();
+    let mut incoming = client.session(request).await?.into_inner();
 
     let (inbound, frames_in) = mpsc::channel(16);
     // Read the stream to its end, even if its frames are not needed any more: dropping it earlier resets the stream

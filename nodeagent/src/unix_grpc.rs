@@ -6,13 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use proto::{Message, Method};
 use rustix::fs::{Mode, OFlags};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
-/// Returns a connection to a plugin. It does not reconnect.
+/// Returns a connection for a generated client. It does not reconnect.
 pub(crate) async fn connect(socket: &Path) -> Result<Channel, Status> {
     let unavailable = |error| Status::unavailable(format!("cannot connect to {}: {error}", socket.display()));
     let mut stream = Some(TokioIo::new(dial(socket).await.map_err(unavailable)?));
@@ -37,17 +36,20 @@ async fn dial(socket: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).await
 }
 
-/// Calls a unary method, on a connection of its own.
-pub(crate) async fn call<Q: Message + 'static, R: Message + Default + 'static>(
+/// Sends a message with `method`, a unary method of a generated client, on a connection of its own.
+pub(crate) async fn call<Q, R, F>(
     socket: &Path,
-    method: Method<Q, R>,
     message: Q,
     timeout: Duration,
-) -> Result<R, Status> {
+    method: impl FnOnce(Channel, Request<Q>) -> F,
+) -> Result<R, Status>
+where
+    F: Future<Output = Result<Response<R>, Status>>,
+{
     let exchange = async {
         let mut request = Request::new(message);
         request.set_timeout(timeout);
-        method.call(connect(socket).await?, request).await
+        method(connect(socket).await?, request).await
     };
     match tokio::time::timeout(timeout, exchange).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
@@ -67,7 +69,7 @@ pub(crate) fn describe(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::health::{CHECK, HealthCheckRequest};
+    use proto::health::{HealthCheckRequest, health_client::HealthClient};
     use tonic::Code;
 
     use super::*;
@@ -80,7 +82,8 @@ mod tests {
         let _listener = tokio::net::UnixListener::bind(&short).unwrap();
         std::fs::rename(short, &long).unwrap();
         connect(&long).await.unwrap();
-        let outcome = call(&long, CHECK, HealthCheckRequest::default(), Duration::from_millis(20)).await;
+        let check = |channel, request| async { HealthClient::new(channel).check(request).await };
+        let outcome = call(&long, HealthCheckRequest::default(), Duration::from_millis(20), check).await;
         assert!(matches!(
             outcome.err().map(|it| it.code()),
             Some(Code::DeadlineExceeded | Code::Unavailable)

@@ -351,19 +351,288 @@ pub mod volume_usage {
         }
     }
 }
-pub const NODE_GET_INFO: crate::Method<NodeGetInfoRequest, NodeGetInfoResponse> =
-    crate::Method::new("/csi.v1.Node/NodeGetInfo");
-pub const NODE_GET_CAPABILITIES: crate::Method<NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse> =
-    crate::Method::new("/csi.v1.Node/NodeGetCapabilities");
-pub const NODE_STAGE_VOLUME: crate::Method<NodeStageVolumeRequest, NodeStageVolumeResponse> =
-    crate::Method::new("/csi.v1.Node/NodeStageVolume");
-pub const NODE_UNSTAGE_VOLUME: crate::Method<NodeUnstageVolumeRequest, NodeUnstageVolumeResponse> =
-    crate::Method::new("/csi.v1.Node/NodeUnstageVolume");
-pub const NODE_PUBLISH_VOLUME: crate::Method<NodePublishVolumeRequest, NodePublishVolumeResponse> =
-    crate::Method::new("/csi.v1.Node/NodePublishVolume");
-pub const NODE_UNPUBLISH_VOLUME: crate::Method<NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse> =
-    crate::Method::new("/csi.v1.Node/NodeUnpublishVolume");
-pub const NODE_EXPAND_VOLUME: crate::Method<NodeExpandVolumeRequest, NodeExpandVolumeResponse> =
-    crate::Method::new("/csi.v1.Node/NodeExpandVolume");
-pub const NODE_GET_VOLUME_STATS: crate::Method<NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse> =
-    crate::Method::new("/csi.v1.Node/NodeGetVolumeStats");
+/// Generated client implementations.
+pub mod node_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served by a driver on each node. All paths are those that the driver's container sees.
+    #[derive(Debug, Clone)]
+    pub struct NodeClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl NodeClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> NodeClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> NodeClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            NodeClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn node_get_info(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeGetInfoRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeGetInfoResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/csi.v1.Node/NodeGetInfo");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("csi.v1.Node", "NodeGetInfo"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn node_get_capabilities(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeGetCapabilitiesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeGetCapabilitiesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/csi.v1.Node/NodeGetCapabilities",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("csi.v1.Node", "NodeGetCapabilities"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Prepares a volume once for all pods of the node.
+        pub async fn node_stage_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeStageVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeStageVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/csi.v1.Node/NodeStageVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("csi.v1.Node", "NodeStageVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn node_unstage_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeUnstageVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeUnstageVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/csi.v1.Node/NodeUnstageVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("csi.v1.Node", "NodeUnstageVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes a volume available to one pod.
+        pub async fn node_publish_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodePublishVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodePublishVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/csi.v1.Node/NodePublishVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("csi.v1.Node", "NodePublishVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn node_unpublish_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeUnpublishVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeUnpublishVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/csi.v1.Node/NodeUnpublishVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("csi.v1.Node", "NodeUnpublishVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn node_expand_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeExpandVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeExpandVolumeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/csi.v1.Node/NodeExpandVolume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("csi.v1.Node", "NodeExpandVolume"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn node_get_volume_stats(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NodeGetVolumeStatsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeGetVolumeStatsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/csi.v1.Node/NodeGetVolumeStats",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("csi.v1.Node", "NodeGetVolumeStats"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}

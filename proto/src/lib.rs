@@ -1,10 +1,5 @@
 //! Protobuf definitions and generated code.
 
-mod method;
-
-pub use method::{Method, ResponseFuture};
-pub use prost::Message;
-
 /// Tunnel between agents and servers.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 #[rustfmt::skip]

@@ -5,53 +5,22 @@
 use std::fs;
 use std::path::Path;
 
-/// Package of the benchmarks. It gets a generated client and server; the others get a constant for each method.
-const BENCHMARK_PACKAGE: &str = "etcdserverpb";
-
-/// Returns the `Method` constant of a method. `types` are the full names of its request and response.
-fn method_constant(service: &str, method: &str, types: [&str; 2]) -> String {
-    let mut name = String::new();
-    for letter in method.chars() {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
-            name.push('_');
-        }
-        name.push(letter.to_ascii_uppercase());
-    }
-
-    let [request, response] = types.map(|it| it.rsplit('.').next().expect("a name"));
-    let declaration = format!("pub const {name}: crate::Method<{request}, {response}>");
-    format!("{declaration} =\n    crate::Method::new(\"/{service}/{method}\");\n")
-}
-
 /// Generates the code of one package, and compares it with the file in the repository.
 fn check(proto: &str, package: &str, file: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (folder, name) = proto.split_once("/proto/").expect("a path with the folder `proto`");
-    let mut files = protox::compile([name], [root.join(folder).join("proto")]).expect("valid .proto files");
+    let files = protox::compile([name], [root.join(folder).join("proto")]).expect("valid .proto files");
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(package);
     fs::create_dir_all(&out).expect("a directory");
-
-    let mut constants = String::new();
-    if package != BENCHMARK_PACKAGE {
-        let services = &mut files.file.last_mut().expect("a file").service;
-        for service in services.iter() {
-            let service_name = format!("{package}.{}", service.name());
-            for method in &service.method {
-                let types = [method.input_type(), method.output_type()];
-                constants.push_str(&method_constant(&service_name, method.name(), types));
-            }
-        }
-        services.clear();
-    }
-
     // Use `Bytes` for the data of snapshots and values, so that it is not copied.
     let builder = tonic_prost_build::configure().bytes(".orlop.peer.v1").bytes(".etcdserverpb");
+    // Orlop only calls these services.
+    let builder = builder.build_server(!["csi.v1", "pluginregistration"].contains(&package));
     // The node agent's maps are ordered.
     let builder = builder.btree_map(".csi.v1").btree_map(".v1beta1").btree_map(".dra");
     builder.out_dir(&out).compile_fds(files).expect("generated code");
     let code = fs::read_to_string(out.join(format!("{package}.rs"))).expect("generated code");
-    let expected =
-        format!("//! Generated from `{name}`; `cargo test -p orlop-proto` updates it.\n\n{code}{constants}");
+    let expected = format!("//! Generated from `{name}`; `cargo test -p orlop-proto` updates it.\n\n{code}");
     let path = root.join(file);
     if fs::read_to_string(&path).ok().as_ref() != Some(&expected) {
         fs::write(&path, expected).expect("a writable file");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use proto::peer::raft_peer_server::RaftPeerServer;
 use proto::peer::{StatusRequest, StatusResponse};
 use store_core::checkpoint::CheckpointData;
 use store_core::crypt::EncryptionKey;
@@ -164,8 +165,8 @@ impl Store {
 
     /// Returns the gRPC service for other members. The server must only accept members, and add the caller's
     /// [`CallerId`](crate::CallerId) to the request extensions.
-    pub fn peer_service(&self) -> PeerService {
-        self.inner.service.clone()
+    pub fn peer_service(&self) -> RaftPeerServer<PeerService> {
+        self.inner.service.clone().server()
     }
 
     /// Accepts a Raft message stream from another member: a connection with the ALPN protocol

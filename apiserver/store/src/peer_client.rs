@@ -14,9 +14,9 @@ use bytes::Bytes;
 use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message as _;
+use proto::peer::raft_peer_client::RaftPeerClient;
 use proto::peer::{
-    INSTALL_SNAPSHOT, STATUS, SnapshotChunk, SnapshotHeader, StatusRequest, StatusResponse, StreamHeader,
-    StreamRejected,
+    SnapshotChunk, SnapshotHeader, StatusRequest, StatusResponse, StreamHeader, StreamRejected,
 };
 use protobuf::Message as _;
 use raft::eraftpb::Message;
@@ -178,9 +178,9 @@ pub(crate) async fn fetch_status(
     target: Target,
     request: StatusRequest,
 ) -> Option<StatusResponse> {
-    let channel = connector::channel(connector, addresses, target);
+    let mut client = RaftPeerClient::new(connector::channel(connector, addresses, target));
     let timeout = STATUS_TIMEOUT + STATUS_ROUND_TRIPS * addresses.longest_rtt();
-    let response = tokio::time::timeout(timeout, STATUS.call(channel, tonic::Request::new(request))).await;
+    let response = tokio::time::timeout(timeout, client.status(request)).await;
     // Error ignored: the member is shown as unreachable.
     response.ok()?.ok().map(tonic::Response::into_inner)
 }
@@ -340,6 +340,7 @@ impl PeerContext {
         checkpoint: CheckpointData,
     ) -> Result<(), Status> {
         let channel = connector::channel(&self.connector, &self.addresses, Target::Member(member));
+        let mut client = RaftPeerClient::new(channel);
         let (chunks, stream) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let head = SnapshotHeader { member: self.member, message, version: checkpoint::VERSION };
         tokio::task::spawn_blocking(move || {
@@ -353,7 +354,7 @@ impl PeerContext {
                 }
             }
         });
-        INSTALL_SNAPSHOT.upload(channel, receiver(stream)).await.map(|_| ())
+        client.install_snapshot(receiver(stream)).await.map(|_| ())
     }
 }
 

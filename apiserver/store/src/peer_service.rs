@@ -6,9 +6,9 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures::future::{BoxFuture, select};
+use proto::peer::raft_peer_server::{RaftPeer, RaftPeerServer};
 use proto::peer::{
-    INSTALL_SNAPSHOT, InstallSnapshotResponse, Member as WireMember, STATUS, SnapshotChunk, StatusRequest,
-    StatusResponse,
+    InstallSnapshotResponse, Member as WireMember, SnapshotChunk, StatusRequest, StatusResponse,
 };
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -20,8 +20,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_rustls::TlsStream;
-use tonic::{Code, Request as Call, Response, Status, Streaming, body::Body};
-use tower::service_fn;
+use tonic::{Code, Request as Call, Response, Status, Streaming};
 
 use crate::cluster_status::{CallerId, MemberView, Role};
 use crate::framing::MESSAGE_LIMIT;
@@ -74,6 +73,10 @@ impl PeerService {
 
     pub(crate) fn membership(&self) -> Arc<Membership> {
         self.inner.members.load_full()
+    }
+
+    pub(crate) fn server(self) -> RaftPeerServer<Self> {
+        RaftPeerServer::new(self).max_decoding_message_size(MESSAGE_LIMIT)
     }
 
     /// Returns the member id of the caller, if it is a current member.
@@ -156,18 +159,8 @@ fn closed() -> Status {
     Status::unavailable("the store is closed")
 }
 
-impl PeerService {
-    /// Responds to a call of another member.
-    pub async fn serve(self, request: http::Request<Body>) -> http::Response<Body> {
-        let response = if INSTALL_SNAPSHOT.matches(&request) {
-            let service = service_fn(|call| self.install_snapshot(call));
-            INSTALL_SNAPSHOT.serve_upload(request, MESSAGE_LIMIT, service)
-        } else {
-            STATUS.serve(request, service_fn(|call| self.status(call)))
-        };
-        response.await
-    }
-
+#[tonic::async_trait]
+impl RaftPeer for PeerService {
     async fn install_snapshot(
         &self,
         call: Call<Streaming<SnapshotChunk>>,

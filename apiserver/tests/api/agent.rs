@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use proto::tunnel::{
-    Exit, Frame, Heartbeat, REGISTER, SESSION, SessionError, SessionRequest, frame, session_request,
+    Exit, Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -16,6 +16,8 @@ use crate::support::Cluster;
 
 /// Port that refuses connections. All others echo.
 pub const REFUSED: u16 = 1;
+
+type Client = TunnelClient<Channel>;
 
 /// Node agent that is connected until the value is dropped.
 pub struct Agent {
@@ -29,11 +31,11 @@ impl Agent {
 
     /// Starts an agent that connects all addresses, the kubelet API and its blobs to `backend`.
     pub async fn start_with_backend(cluster: &Cluster, node: &str, backend: SocketAddr) -> Agent {
-        let channel = connect(cluster, node).await;
-        let (requests, heartbeats) = register(&channel, node).await;
+        let client = connect(cluster, node).await;
+        let (requests, heartbeats) = register(client.clone(), node).await;
         let task = tokio::spawn(async move {
             let _heartbeats = heartbeats;
-            serve(channel, requests, backend).await;
+            serve(client, requests, backend).await;
         });
         Agent { task }
     }
@@ -46,31 +48,32 @@ impl Drop for Agent {
 }
 
 /// Returns a channel that is authenticated with the node's certificate.
-pub async fn connect(cluster: &Cluster, node: &str) -> Channel {
+pub async fn connect(cluster: &Cluster, node: &str) -> Client {
     let issued = cluster.node_certificate(node);
     over(cluster.connect(Some(&issued), "h2").await).await
 }
 
 /// Returns a channel over a connection with the protocol `h2`.
-pub async fn over(stream: tokio_rustls::client::TlsStream<TcpStream>) -> Channel {
+pub async fn over(stream: tokio_rustls::client::TlsStream<TcpStream>) -> Client {
     let stream = Mutex::new(Some(TokioIo::new(stream)));
-    Endpoint::from_static("http://kubernetes")
+    let channel = Endpoint::from_static("http://kubernetes")
         .connect_with_connector(tower::service_fn(move |_| {
             let stream = stream.lock().take();
             async { stream.ok_or(std::io::Error::other("one connection only")) }
         }))
         .await
-        .expect("connected")
+        .expect("connected");
+    TunnelClient::new(channel)
 }
 
 /// Registers the agent. Dropping the returned sender closes the tunnel.
 pub async fn register(
-    channel: &Channel,
+    mut client: Client,
     node: &str,
 ) -> (tonic::Streaming<SessionRequest>, mpsc::Sender<Heartbeat>) {
     let (heartbeats, stream) = mpsc::channel(1);
     heartbeats.send(Heartbeat { node: node.into() }).await.expect("sent");
-    let response = REGISTER.exchange(channel, outgoing(stream)).await.expect("registered");
+    let response = client.register(outgoing(stream)).await.expect("registered");
     (response.into_inner(), heartbeats)
 }
 
@@ -78,13 +81,13 @@ fn outgoing<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl futures::Str
     futures::stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) })
 }
 
-async fn serve(channel: Channel, mut requests: tonic::Streaming<SessionRequest>, backend: SocketAddr) {
+async fn serve(client: Client, mut requests: tonic::Streaming<SessionRequest>, backend: SocketAddr) {
     while let Ok(Some(request)) = requests.message().await {
-        tokio::spawn(session(channel.clone(), request, backend));
+        tokio::spawn(session(client.clone(), request, backend));
     }
 }
 
-async fn session(channel: Channel, session_request: SessionRequest, backend: SocketAddr) {
+async fn session(mut client: Client, session_request: SessionRequest, backend: SocketAddr) {
     let (frames, stream) = mpsc::channel(16);
     let mut request = Request::new(outgoing(stream));
     request.metadata_mut().insert("orlop-session", session_request.session.into());
@@ -108,7 +111,7 @@ async fn session(channel: Channel, session_request: SessionRequest, backend: Soc
         }
         _ => send(frame::Frame::Ready(true)).await,
     }
-    let Ok(response) = SESSION.exchange(&channel, request).await else { return };
+    let Ok(response) = client.session(request).await else { return };
     let mut incoming = response.into_inner();
     match session_request.request {
         Some(session_request::Request::Exec(exec))

@@ -1,7 +1,7 @@
 //! Heartbeats of a simulated node agent, and who may read them.
 
 use http::StatusCode;
-use proto::tunnel::{HEARTBEATS, HeartbeatAck, NodeHeartbeat, NodeUsage};
+use proto::tunnel::{HeartbeatAck, NodeHeartbeat, NodeUsage};
 use serde_json::json;
 
 use crate::agent;
@@ -16,9 +16,8 @@ async fn heartbeat_is_acknowledged_and_served_to_readers_of_nodes() {
     for (node, needs_lease) in [("node-1", false), ("not-registered", true)] {
         let usage = Some(NodeUsage { cpu_millis: 1500, memory_bytes: 4096 });
         let heartbeat = NodeHeartbeat { usage, unreachable_nodes: vec!["node-2".into()] };
-        let channel = agent::connect(&cluster, node).await;
-        let mut acks =
-            HEARTBEATS.exchange(&channel, futures::stream::iter([heartbeat])).await.unwrap().into_inner();
+        let mut client = agent::connect(&cluster, node).await;
+        let mut acks = client.heartbeats(futures::stream::iter([heartbeat])).await.unwrap().into_inner();
         assert_eq!(acks.message().await.unwrap(), Some(HeartbeatAck { server: 1, servers: 1, needs_lease }));
     }
     let (_, mut list) = admin.get("/orlop/v1/heartbeats").await;

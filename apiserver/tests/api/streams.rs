@@ -165,10 +165,9 @@ async fn logs_are_plain_text_and_end_on_shutdown() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_needs_the_certificate_of_its_node() {
     let cluster = Cluster::start().await;
-    let channel = agent::connect(&cluster, "node-1").await;
+    let mut client = agent::connect(&cluster, "node-1").await;
     let heartbeat = proto::tunnel::Heartbeat { node: "node-2".into() };
-    let Err(error) = proto::tunnel::REGISTER.exchange(&channel, futures::stream::iter([heartbeat])).await
-    else {
+    let Err(error) = client.register(futures::stream::iter([heartbeat])).await else {
         panic!("the agent was accepted")
     };
     assert_eq!(error.code(), tonic::Code::PermissionDenied);

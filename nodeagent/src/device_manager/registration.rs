@@ -11,19 +11,18 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures::TryStreamExt as _;
-use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use proto::device_plugin::{
-    Empty, GET_DEVICE_PLUGIN_OPTIONS, LIST_AND_WATCH, ListAndWatchResponse, REGISTER, RegisterRequest,
-};
+use hyper_util::service::TowerToHyperService;
+use proto::device_plugin::device_plugin_client::DevicePluginClient;
+use proto::device_plugin::registration_server::{Registration, RegistrationServer};
+use proto::device_plugin::{Empty, ListAndWatchResponse, RegisterRequest};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::codec::LengthDelimitedCodec;
 use tokio_util::io::StreamReader;
-use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
 use super::{CALL_TIMEOUT, DeviceManager, Plugin};
@@ -53,6 +52,18 @@ enum InvalidRegistration {
     ResourceName(String),
     #[error("endpoint {0:?} must be the name of a socket next to {SOCKET}")]
     Endpoint(String),
+}
+
+/// Passes valid registrations on to [`serve`].
+struct RegistrationService(mpsc::UnboundedSender<RegisterRequest>);
+
+#[tonic::async_trait]
+impl Registration for RegistrationService {
+    async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
+        validate(request.get_ref()).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.0.send(request.into_inner()).map_err(|_| Status::unavailable("the agent is stopping"))?;
+        Ok(Response::new(Empty {}))
+    }
 }
 
 /// Accepts the registrations of plugins with sockets in `dir`, and follows their devices. Returns only with an error.
@@ -93,13 +104,7 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
 }
 
 async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<RegisterRequest>) {
-    let registration = tower::service_fn(move |request: Request<RegisterRequest>| {
-        std::future::ready(register(request.into_inner(), &registered))
-    });
-    let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
-        let response = REGISTER.serve(request.map(Body::new), registration.clone());
-        async move { Ok::<_, Infallible>(response.await) }
-    });
+    let service = TowerToHyperService::new(RegistrationServer::new(RegistrationService(registered)));
 
     // Frames follow the connection preface.
     let (mut reader, writer) = stream.into_split();
@@ -126,16 +131,6 @@ fn replace_headers(mut frame: BytesMut) -> BytesMut {
         frame.extend_from_slice(REGISTER_HEADERS);
     }
     frame
-}
-
-/// Passes a valid registration on to [`serve`].
-fn register(
-    request: RegisterRequest,
-    registered: &mpsc::UnboundedSender<RegisterRequest>,
-) -> Result<Response<Empty>, Status> {
-    validate(&request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    registered.send(request).map_err(|_| Status::unavailable("the agent is stopping"))?;
-    Ok(Response::new(Empty {}))
 }
 
 fn validate(
@@ -168,8 +163,8 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
     };
     manager.connect(&resource, plugin.clone());
     let watch = async {
-        let channel = unix_grpc::connect(&plugin.socket).await?;
-        let mut lists = LIST_AND_WATCH.stream(channel.clone(), Request::new(Empty {})).await?.into_inner();
+        let mut client = DevicePluginClient::new(unix_grpc::connect(&plugin.socket).await?);
+        let mut lists = client.list_and_watch(Empty {}).await?.into_inner();
         while let Some(ListAndWatchResponse { devices }) = lists.message().await? {
             let (healthy, unhealthy) =
                 devices.into_iter().partition::<Vec<_>, _>(|it| it.health == "Healthy");
@@ -188,7 +183,10 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
 async fn connect(socket: PathBuf) -> Result<Plugin, Status> {
     let mut attempts = 1;
     loop {
-        match unix_grpc::call(&socket, GET_DEVICE_PLUGIN_OPTIONS, Empty {}, CALL_TIMEOUT).await {
+        let method = |channel, request| async {
+            DevicePluginClient::new(channel).get_device_plugin_options(request).await
+        };
+        match unix_grpc::call(&socket, Empty {}, CALL_TIMEOUT, method).await {
             Ok(options) => return Ok(Plugin { socket, options }),
             Err(status) if status.code() == tonic::Code::Unavailable && attempts < CONNECT_ATTEMPTS => {
                 attempts += 1
@@ -201,7 +199,7 @@ async fn connect(socket: PathBuf) -> Result<Plugin, Status> {
 
 #[cfg(test)]
 mod tests {
-    use proto::Message as _;
+    use prost::Message as _;
     use tokio::io::AsyncWriteExt as _;
 
     use super::*;

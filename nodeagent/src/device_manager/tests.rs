@@ -1,53 +1,72 @@
 //! Tests with a device plugin on a real socket.
 
-use std::convert::Infallible;
-
-use hyper::body::Incoming;
+use futures::{StreamExt, stream};
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
 use preconditions::wait::in_time;
+use proto::device_plugin::device_plugin_server::{DevicePlugin, DevicePluginServer};
+use proto::device_plugin::registration_client::RegistrationClient;
 use proto::device_plugin::{
-    AllocateResponse, ContainerAllocateResponse, Device, DeviceSpec, Empty, ListAndWatchResponse, REGISTER,
-    RegisterRequest,
+    AllocateResponse, ContainerAllocateResponse, Device, DeviceSpec, Empty, ListAndWatchResponse,
+    PreStartContainerResponse, PreferredAllocationResponse, RegisterRequest,
 };
 use serde_json::json;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 use super::*;
-use crate::fake_grpc;
 
 const GPU: &str = "example.com/gpu";
 
-/// Responds as a plugin with two healthy devices and an unhealthy one.
-async fn respond(request: http::Request<Incoming>) -> Result<fake_grpc::Response, Infallible> {
-    let path = request.uri().path().to_owned();
-    let response = match path.as_str() {
-        "/v1beta1.DevicePlugin/GetDevicePluginOptions" => {
-            fake_grpc::read::<Empty>(request).await;
-            fake_grpc::unary(&DevicePluginOptions::default().encode_to_vec())
-        }
-        "/v1beta1.DevicePlugin/ListAndWatch" => {
-            fake_grpc::read::<Empty>(request).await;
-            let devices = [("a", "Healthy"), ("b", "Unhealthy"), ("c", "Healthy")];
-            let devices = devices.map(|(id, health)| Device { id: id.into(), health: health.into() }).into();
-            fake_grpc::open_stream(&ListAndWatchResponse { devices }.encode_to_vec())
-        }
-        "/v1beta1.DevicePlugin/Allocate" => {
-            let request: AllocateRequest = fake_grpc::read(request).await;
-            let spec = |id: &String| DeviceSpec {
-                container_path: "/dev/gpu".into(),
-                host_path: format!("/dev/{id}"),
-                permissions: "rw".into(),
-            };
-            let devices = request.container_requests[0].devices_ids.iter().map(spec).collect();
-            let container = ContainerAllocateResponse { devices, ..ContainerAllocateResponse::default() };
-            fake_grpc::unary(&AllocateResponse { container_responses: vec![container] }.encode_to_vec())
-        }
-        _ => Status::unimplemented("not in the options").into_http(),
-    };
-    Ok(response)
+/// Plugin with two healthy devices and an unhealthy one.
+struct FakePlugin;
+
+#[tonic::async_trait]
+impl DevicePlugin for FakePlugin {
+    type ListAndWatchStream = stream::BoxStream<'static, Result<ListAndWatchResponse, Status>>;
+
+    async fn get_device_plugin_options(
+        &self,
+        _: Request<Empty>,
+    ) -> Result<Response<DevicePluginOptions>, Status> {
+        Ok(DevicePluginOptions::default().into())
+    }
+
+    async fn list_and_watch(&self, _: Request<Empty>) -> Result<Response<Self::ListAndWatchStream>, Status> {
+        let devices = [("a", "Healthy"), ("b", "Unhealthy"), ("c", "Healthy")];
+        let devices = devices.map(|(id, health)| Device { id: id.into(), health: health.into() }).into();
+        Ok(stream::iter([Ok(ListAndWatchResponse { devices })]).chain(stream::pending()).boxed().into())
+    }
+
+    async fn get_preferred_allocation(
+        &self,
+        _: Request<PreferredAllocationRequest>,
+    ) -> Result<Response<PreferredAllocationResponse>, Status> {
+        Err(Status::unimplemented("not in the options"))
+    }
+
+    async fn allocate(
+        &self,
+        request: Request<AllocateRequest>,
+    ) -> Result<Response<AllocateResponse>, Status> {
+        let spec = |id| DeviceSpec {
+            container_path: "/dev/gpu".into(),
+            host_path: format!("/dev/{id}"),
+            permissions: "rw".into(),
+        };
+        let devices = request.get_ref().container_requests[0].devices_ids.iter().map(spec).collect();
+        let container = ContainerAllocateResponse { devices, ..ContainerAllocateResponse::default() };
+        Ok(AllocateResponse { container_responses: vec![container] }.into())
+    }
+
+    async fn pre_start_container(
+        &self,
+        _: Request<PreStartContainerRequest>,
+    ) -> Result<Response<PreStartContainerResponse>, Status> {
+        Err(Status::unimplemented("not in the options"))
+    }
 }
 
 /// Registers the plugin, and serves it until the task is dropped.
@@ -56,10 +75,10 @@ async fn run_plugin(dir: PathBuf) {
     let request =
         RegisterRequest { version: "v1beta1".into(), endpoint: "gpu.sock".into(), resource_name: GPU.into() };
     let channel = unix_grpc::connect(&dir.join("kubelet.sock")).await.unwrap();
-    REGISTER.call(channel, Request::new(request)).await.unwrap();
+    RegistrationClient::new(channel).register(request).await.unwrap();
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        let service = hyper::service::service_fn(respond);
+        let service = TowerToHyperService::new(DevicePluginServer::new(FakePlugin));
         connections
             .spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service));
     }

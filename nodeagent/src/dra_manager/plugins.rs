@@ -146,7 +146,8 @@ impl DraPlugins {
     ) -> Result<Vec<PreparedDevice>, DriverError> {
         let Plugin { endpoint, service, .. } = self.select(driver).await?;
         let message = NodePrepareResourcesRequest { claims: vec![to_message(claim)] };
-        let response = unix_grpc::call(&endpoint, service.prepare(), message, CALL_TIMEOUT).await;
+        let method = move |channel, request| service.prepare(channel, request);
+        let response = unix_grpc::call(&endpoint, message, CALL_TIMEOUT, method).await;
         let result = response.map(|mut all| all.claims.remove(&claim.uid).map(|it| (it.devices, it.error)));
         let devices = check_result("NodePrepareResources", driver, claim, result)?.into_iter();
         Ok(devices
@@ -158,7 +159,8 @@ impl DraPlugins {
     pub(super) async fn unprepare(&self, driver: &str, claim: &ClaimRecord) -> Result<(), DriverError> {
         let Plugin { endpoint, service, .. } = self.select(driver).await?;
         let message = NodeUnprepareResourcesRequest { claims: vec![to_message(claim)] };
-        let response = unix_grpc::call(&endpoint, service.unprepare(), message, CALL_TIMEOUT).await;
+        let method = move |channel, request| service.unprepare(channel, request);
+        let response = unix_grpc::call(&endpoint, message, CALL_TIMEOUT, method).await;
         let result = response.map(|mut all| all.claims.remove(&claim.uid).map(|it| ((), it.error)));
         check_result("NodeUnprepareResources", driver, claim, result)
     }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::GRPCAction;
+use proto::health::HealthCheckRequest;
 use proto::health::health_check_response::ServingStatus;
-use proto::health::{CHECK, HealthCheckRequest};
+use proto::health::health_client::HealthClient;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use super::PROBE_USER_AGENT;
 use super::dialer::{Dialer, authority};
@@ -42,7 +43,7 @@ pub(super) async fn check(
             .await
             .map_err(|cause| CheckError::Connect { address: authority(host, port), cause })?;
         let request = HealthCheckRequest { service: action.service.clone().unwrap_or_default() };
-        CHECK.call(channel, Request::new(request)).await.map_err(|status| match status.code() {
+        HealthClient::new(channel).check(request).await.map_err(|status| match status.code() {
             Code::Unimplemented => CheckError::Unimplemented(status),
             _ => CheckError::Rpc(status),
         })
@@ -69,25 +70,28 @@ async fn connect(dialer: Dialer<'_>, host: &str, port: u16, tls: bool) -> io::Re
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
-    use hyper::body::Incoming;
     use hyper::server::conn::http2;
-    use prost::Message;
+    use hyper_util::service::TowerToHyperService;
     use proto::health::HealthCheckResponse;
+    use proto::health::health_server::{Health, HealthServer};
+    use tonic::{Request, Response};
 
     use super::*;
     use crate::config::KubeletConfig;
-    use crate::fake_grpc;
 
     /// Responds with the status whose number is the name of the service.
-    async fn respond(request: http::Request<Incoming>) -> Result<fake_grpc::Response, Infallible> {
-        assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
-        let request: HealthCheckRequest = fake_grpc::read(request).await;
-        Ok(match request.service.parse::<i32>() {
-            Ok(status) => fake_grpc::unary(&HealthCheckResponse { status }.encode_to_vec()),
-            Err(_) => Status::not_found("unknown service").into_http(),
-        })
+    struct FakeHealth;
+
+    #[tonic::async_trait]
+    impl Health for FakeHealth {
+        async fn check(
+            &self,
+            request: Request<HealthCheckRequest>,
+        ) -> Result<Response<HealthCheckResponse>, Status> {
+            let status =
+                request.get_ref().service.parse().map_err(|_| Status::not_found("unknown service"))?;
+            Ok(HealthCheckResponse { status }.into())
+        }
     }
 
     #[tokio::test]
@@ -96,7 +100,7 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let service = hyper::service::service_fn(respond);
+                let service = TowerToHyperService::new(HealthServer::new(FakeHealth));
                 let builder = http2::Builder::new(hyper_util::rt::TokioExecutor::new());
                 tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
             }

@@ -1,7 +1,6 @@
 //! Cluster members on loopback, with their own CA and mutual TLS.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +20,7 @@ use store::{
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
+use tower::ServiceExt as _;
 
 /// CA that issues the certificates of the members.
 pub struct Authority {
@@ -159,8 +159,7 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, store: Store) {
                 if let Some(peer) = peer {
                     request.extensions_mut().insert(peer);
                 }
-                let response = service.clone().serve(request.map(tonic::body::Body::new));
-                async move { Ok::<_, Infallible>(response.await) }
+                service.clone().oneshot(request)
             });
             let mut http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             http.timer(TokioTimer::new());

@@ -167,7 +167,7 @@ impl Credential {
 
     async fn open_tunnel(&self, cluster: &Cluster) -> Stream {
         let client = agent::over(self.connect(cluster, "h2").await).await;
-        let (mut requests, heartbeats) = agent::register(&client, "n1").await;
+        let (mut requests, heartbeats) = agent::register(client.clone(), "n1").await;
 
         let ended = async move {
             let _open = (client, heartbeats);

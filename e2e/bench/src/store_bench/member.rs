@@ -1,6 +1,5 @@
 //! One store member as a separate process, so that its CPU time can be measured and it can be killed.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -10,6 +9,7 @@ use hyper_util::service::TowerToHyperService;
 use store::{CallerId, EncryptionKey, InitialCluster, Options, PEER_PROTOCOL, Store};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+use tower::ServiceExt as _;
 
 use super::cork;
 use super::kv::Service;
@@ -112,8 +112,7 @@ async fn serve_peers(listener: TcpListener, tls: TlsAcceptor, store: Store) {
                 if let Some(peer) = peer {
                     request.extensions_mut().insert(peer);
                 }
-                let response = service.clone().serve(request.map(tonic::body::Body::new));
-                async move { Ok::<_, Infallible>(response.await) }
+                service.clone().oneshot(request)
             });
             let mut http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let serving = http.timer(TokioTimer::new());

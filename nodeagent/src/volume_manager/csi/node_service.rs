@@ -6,12 +6,13 @@ use std::sync::Arc;
 use futures::{FutureExt, TryFutureExt};
 use nodeagent_core::volume::policy::DriverPolicy;
 use nodeagent_core::volume::usage::{Amount, VolumeUsage};
+use proto::csi::node_client::NodeClient;
 use proto::csi::node_service_capability::rpc::Type as Capability;
 use proto::csi::volume_capability::access_mode::Mode;
 use proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 use proto::csi::volume_usage::Unit;
 use proto::csi::{self, node_service_capability};
-use proto::{Message, Method};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::kubelet_dir::KubeletDir;
@@ -33,19 +34,32 @@ impl NodeService {
         dir: Arc<KubeletDir>,
     ) -> Result<(Self, csi::NodeGetInfoResponse), DriverError> {
         let mut service = Self { socket, dir, capabilities: Vec::new() };
-        let info = service.call(csi::NODE_GET_INFO, csi::NodeGetInfoRequest {}).await?;
-        let list = service.call(csi::NODE_GET_CAPABILITIES, csi::NodeGetCapabilitiesRequest {}).await?;
+        let info = service
+            .call(
+                csi::NodeGetInfoRequest {},
+                |mut node, request| async move { node.node_get_info(request).await },
+            )
+            .await?;
+        let list = service
+            .call(csi::NodeGetCapabilitiesRequest {}, |mut node, request| async move {
+                node.node_get_capabilities(request).await
+            })
+            .await?;
         let listed = list.capabilities.into_iter().filter_map(|it| it.r#type);
         service.capabilities = listed.map(|node_service_capability::Type::Rpc(rpc)| rpc.r#type()).collect();
         Ok((service, info))
     }
 
-    async fn call<Q: Message + 'static, R: Message + Default + 'static>(
+    async fn call<Q, R, F>(
         &self,
-        method: Method<Q, R>,
         message: Q,
-    ) -> Result<R, DriverError> {
-        unix_grpc::call(&self.socket, method, message, DRIVER_TIMEOUT)
+        method: impl FnOnce(NodeClient<Channel>, tonic::Request<Q>) -> F,
+    ) -> Result<R, DriverError>
+    where
+        F: Future<Output = Result<tonic::Response<R>, Status>>,
+    {
+        let method = |channel, request| method(NodeClient::new(channel), request);
+        unix_grpc::call(&self.socket, message, DRIVER_TIMEOUT, method)
             .await
             .map_err(|status| classify(&status))
     }
@@ -110,7 +124,9 @@ impl NodeDriver for NodeService {
             secrets: request.secrets.clone(),
             volume_context: request.volume.attributes.clone(),
         };
-        self.call(csi::NODE_STAGE_VOLUME, message).map_ok(drop).boxed()
+        self.call(message, |mut node, request| async move { node.node_stage_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn unstage<'a>(&'a self, handle: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
@@ -118,7 +134,9 @@ impl NodeDriver for NodeService {
             volume_id: handle.to_owned(),
             staging_target_path: self.path(staging),
         };
-        self.call(csi::NODE_UNSTAGE_VOLUME, message).map_ok(drop).boxed()
+        self.call(message, |mut node, request| async move { node.node_unstage_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
@@ -132,13 +150,17 @@ impl NodeDriver for NodeService {
             secrets: request.secrets.clone(),
             volume_context: request.volume.attributes.clone(),
         };
-        self.call(csi::NODE_PUBLISH_VOLUME, message).map_ok(drop).boxed()
+        self.call(message, |mut node, request| async move { node.node_publish_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn unpublish<'a>(&'a self, handle: &'a str, target: &'a Path) -> DriverFuture<'a, ()> {
         let message =
             csi::NodeUnpublishVolumeRequest { volume_id: handle.to_owned(), target_path: self.path(target) };
-        self.call(csi::NODE_UNPUBLISH_VOLUME, message).map_ok(drop).boxed()
+        self.call(message, |mut node, request| async move { node.node_unpublish_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn expand<'a>(&'a self, request: &'a Request, bytes: i64) -> DriverFuture<'a, ()> {
@@ -156,7 +178,9 @@ impl NodeDriver for NodeService {
             volume_capability: self.volume_capability(request),
             secrets: request.secrets.clone(),
         };
-        self.call(csi::NODE_EXPAND_VOLUME, message).map_ok(drop).boxed()
+        self.call(message, |mut node, request| async move { node.node_expand_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn usage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
@@ -171,7 +195,9 @@ impl NodeDriver for NodeService {
                 volume_path,
                 staging_target_path: self.staging(request),
             };
-            let stats = self.call(csi::NODE_GET_VOLUME_STATS, message).await?;
+            let stats = self
+                .call(message, |mut node, request| async move { node.node_get_volume_stats(request).await })
+                .await?;
             let amount = |unit: Unit| {
                 let usage = stats.usage.iter().find(|usage| usage.unit() == unit)?;
                 let [total, used, available] =
