@@ -2,40 +2,84 @@
 
 use super::{FieldRequirement, Requirement, SelectorError, SelectorOperator, check_key};
 
-/// Tokens other than words. Symbols that start with another symbol come first.
-const SYMBOLS: [&str; 9] = ["==", "!=", "=", "!", "(", ")", ",", ">", "<"];
-
-/// Token at the end of a selector.
-const END: &str = "";
+/// Token of a label selector.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum SelectorToken<'a> {
+    Word(&'a str),
+    Open,
+    Close,
+    Comma,
+    Not,
+    Equal,
+    DoubleEqual,
+    NotEqual,
+    Greater,
+    Less,
+    End,
+}
 
 struct Tokens<'a> {
     rest: &'a str,
 }
 
+// === impl SelectorToken ===
+
+impl SelectorToken<'_> {
+    fn text(&self) -> &str {
+        match self {
+            SelectorToken::Word(word) => word,
+            SelectorToken::Open => "(",
+            SelectorToken::Close => ")",
+            SelectorToken::Comma => ",",
+            SelectorToken::Not => "!",
+            SelectorToken::Equal => "=",
+            SelectorToken::DoubleEqual => "==",
+            SelectorToken::NotEqual => "!=",
+            SelectorToken::Greater => ">",
+            SelectorToken::Less => "<",
+            SelectorToken::End => "",
+        }
+    }
+}
+
 // === impl Tokens ===
 
 impl<'a> Tokens<'a> {
-    fn next(&mut self) -> &'a str {
-        let text = self.rest.trim_start_matches([' ', '\t', '\r', '\n']);
-        let end = match SYMBOLS.iter().find(|symbol| text.starts_with(**symbol)) {
-            Some(symbol) => symbol.len(),
-            None => text.find(|ch| " \t\r\n=!(),<>".contains(ch)).unwrap_or(text.len()),
-        };
-        let (token, rest) = text.split_at(end);
+    fn next(&mut self) -> SelectorToken<'a> {
+        self.rest = self.rest.trim_start_matches([' ', '\t', '\r', '\n']);
+        const SYMBOLS: [(&str, SelectorToken<'static>); 9] = [
+            ("==", SelectorToken::DoubleEqual),
+            ("!=", SelectorToken::NotEqual),
+            ("=", SelectorToken::Equal),
+            ("!", SelectorToken::Not),
+            ("(", SelectorToken::Open),
+            (")", SelectorToken::Close),
+            (",", SelectorToken::Comma),
+            (">", SelectorToken::Greater),
+            ("<", SelectorToken::Less),
+        ];
+        if self.rest.is_empty() {
+            return SelectorToken::End;
+        }
+        for (symbol, token) in SYMBOLS {
+            if let Some(rest) = self.rest.strip_prefix(symbol) {
+                self.rest = rest;
+                return token;
+            }
+        }
+        let end = self.rest.find(|ch| " \t\r\n=!(),<>".contains(ch)).unwrap_or(self.rest.len());
+        let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
-        token
+        SelectorToken::Word(word)
     }
 
-    fn peek(&self) -> &'a str {
+    fn peek(&self) -> SelectorToken<'a> {
         Tokens { rest: self.rest }.next()
     }
 }
 
-fn is_word(token: &str) -> bool {
-    token != END && !SYMBOLS.contains(&token)
-}
-
-fn unexpected(found: &str, expected: &str) -> SelectorError {
+fn unexpected(found: &SelectorToken<'_>, expected: &str) -> SelectorError {
+    let found = found.text();
     SelectorError(format!("unable to parse requirement: found '{found}', expected: {expected}"))
 }
 
@@ -43,18 +87,21 @@ fn unexpected(found: &str, expected: &str) -> SelectorError {
 pub(super) fn requirements(text: &str) -> Result<Vec<Requirement>, SelectorError> {
     let mut tokens = Tokens { rest: text };
     let mut requirements = Vec::new();
-    let starts_requirement = |token: &str| token == "!" || is_word(token);
-    if tokens.peek() != END && !starts_requirement(tokens.peek()) {
-        return Err(unexpected(tokens.peek(), "!, identifier, or 'end of string'"));
-    }
-
-    while tokens.peek() != END {
-        requirements.push(requirement(&mut tokens)?);
-        match tokens.next() {
-            END => {}
-            "," if starts_requirement(tokens.peek()) => {}
-            "," => return Err(unexpected(tokens.peek(), "identifier after ','")),
-            found => return Err(unexpected(found, "',' or 'end of string'")),
+    loop {
+        match tokens.peek() {
+            SelectorToken::Word(_) | SelectorToken::Not => {
+                requirements.push(requirement(&mut tokens)?);
+                match tokens.next() {
+                    SelectorToken::End => break,
+                    SelectorToken::Comma => match tokens.peek() {
+                        SelectorToken::Word(_) | SelectorToken::Not => {}
+                        found => return Err(unexpected(&found, "identifier after ','")),
+                    },
+                    found => return Err(unexpected(&found, "',' or 'end of string'")),
+                }
+            }
+            SelectorToken::End => break,
+            found => return Err(unexpected(&found, "!, identifier, or 'end of string'")),
         }
     }
     requirements.sort_by(|a, b| a.key.cmp(&b.key));
@@ -63,27 +110,25 @@ pub(super) fn requirements(text: &str) -> Result<Vec<Requirement>, SelectorError
 
 fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, SelectorError> {
     let (negated, key) = match tokens.next() {
-        "!" => (true, tokens.next()),
+        SelectorToken::Not => (true, tokens.next()),
         token => (false, token),
     };
-    if !is_word(key) {
-        return Err(unexpected(key, "identifier"));
-    }
+    let SelectorToken::Word(key) = key else { return Err(unexpected(&key, "identifier")) };
     check_key(key)?;
     if negated {
         return Requirement::new(key, SelectorOperator::DoesNotExist, Vec::new());
     }
-    if matches!(tokens.peek(), END | ",") {
+    if matches!(tokens.peek(), SelectorToken::End | SelectorToken::Comma) {
         return Requirement::new(key, SelectorOperator::Exists, Vec::new());
     }
     let (operator, set) = match tokens.next() {
-        "=" | "==" => (SelectorOperator::In, false),
-        "!=" => (SelectorOperator::NotIn, false),
-        ">" => (SelectorOperator::GreaterThan, false),
-        "<" => (SelectorOperator::LessThan, false),
-        "in" => (SelectorOperator::In, true),
-        "notin" => (SelectorOperator::NotIn, true),
-        found => return Err(unexpected(found, "in, notin, =, ==, !=, gt, lt")),
+        SelectorToken::Equal | SelectorToken::DoubleEqual => (SelectorOperator::In, false),
+        SelectorToken::NotEqual => (SelectorOperator::NotIn, false),
+        SelectorToken::Greater => (SelectorOperator::GreaterThan, false),
+        SelectorToken::Less => (SelectorOperator::LessThan, false),
+        SelectorToken::Word("in") => (SelectorOperator::In, true),
+        SelectorToken::Word("notin") => (SelectorOperator::NotIn, true),
+        found => return Err(unexpected(&found, "in, notin, =, ==, !=, gt, lt")),
     };
     let values = if set { set_values(tokens)? } else { vec![exact_value(tokens)?] };
     Requirement::new(key, operator, values)
@@ -91,42 +136,47 @@ fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, SelectorError> {
 
 fn exact_value(tokens: &mut Tokens<'_>) -> Result<String, SelectorError> {
     match tokens.peek() {
-        END | "," => Ok(String::new()),
-        word if is_word(word) => Ok(tokens.next().to_owned()),
-        found => Err(unexpected(found, "identifier")),
+        SelectorToken::End | SelectorToken::Comma => Ok(String::new()),
+        SelectorToken::Word(word) => {
+            tokens.next();
+            Ok(word.to_owned())
+        }
+        found => Err(unexpected(&found, "identifier")),
     }
 }
 
 fn set_values(tokens: &mut Tokens<'_>) -> Result<Vec<String>, SelectorError> {
     match tokens.next() {
-        "(" => {}
-        found => return Err(unexpected(found, "'('")),
+        SelectorToken::Open => {}
+        found => return Err(unexpected(&found, "'('")),
     }
     let mut values = Vec::new();
     loop {
         match tokens.next() {
-            word if is_word(word) => {
+            SelectorToken::Word(word) => {
                 values.push(word.to_owned());
                 match tokens.next() {
-                    "," if tokens.peek() == ")" => values.push(String::new()),
-                    "," => {}
-                    ")" => return Ok(values),
-                    found => return Err(unexpected(found, "',' or ')'")),
+                    SelectorToken::Comma if tokens.peek() == SelectorToken::Close => {
+                        values.push(String::new())
+                    }
+                    SelectorToken::Comma => {}
+                    SelectorToken::Close => return Ok(values),
+                    found => return Err(unexpected(&found, "',' or ')'")),
                 }
             }
-            "," => {
+            SelectorToken::Comma => {
                 values.push(String::new());
-                if tokens.peek() == ")" {
+                if tokens.peek() == SelectorToken::Close {
                     values.push(String::new());
                 }
             }
-            ")" => {
+            SelectorToken::Close => {
                 if values.is_empty() {
                     values.push(String::new());
                 }
                 return Ok(values);
             }
-            found => return Err(unexpected(found, "',', ')' or identifier")),
+            found => return Err(unexpected(&found, "',', ')' or identifier")),
         }
     }
 }
