@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::json::fields::text;
 use api::names::config_map_key;
-use api_typed::app::{App, AppSpec, ObjectId, VARIABLES_PREFIX, skip_after_rollback};
+use api_typed::app::{self, App, AppSpec, ObjectId, SpecError, VARIABLES_PREFIX};
 use compose_model::{Diagnostic, Entry, Environment, Project, Usage, render};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -56,6 +56,9 @@ pub enum VariableError {
     /// A template requires a variable that would have no value.
     #[error("{0}, run `orlop env` with --stage for this change, and then run `orlop deploy`")]
     Required(#[from] Diagnostic),
+    /// The revision that runs is invalid.
+    #[error(transparent)]
+    Invalid(#[from] SpecError),
 }
 
 /// Checks the names and values of changes.
@@ -93,16 +96,31 @@ fn containers(entry: &mut Value) -> Vec<&mut Value> {
 /// Returns the data of the Secret with the environment of a container.
 fn environment_of(container: &Value, secrets: &BTreeMap<String, Data>) -> Result<Data, VariableError> {
     let Some(name) = container["envFrom"][0]["secretRef"]["name"].as_str() else { return Ok(Data::new()) };
-    let missing = || VariableError::NeedsDeployment(format!("the Secret {name} is missing"));
-    secrets.get(name).cloned().ok_or_else(missing)
+    secrets
+        .get(name)
+        .cloned()
+        .ok_or_else(|| VariableError::NeedsDeployment(format!("the Secret {name} is missing")))
 }
 
-/// Returns whether a translation derives more from the environment of a service: its hooks, or restarts of others.
-fn has_followers(spec: &AppSpec, service: &str) -> bool {
-    let label = service_label(service);
-    let followed = spec.objects.iter().map(|entry| text(&entry["metadata"]["annotations"][RESTARTS_AFTER]));
-    followed.flat_map(|list| list.split(',')).any(|it| it == label)
-        || json!(spec.objects).to_string().contains(&format!("\"{}-pre-start-", object_name(service)))
+/// Restarts the workloads that have `depends_on.restart` on a replaced one. `before` has the same entries.
+fn restart_dependents(spec: &mut AppSpec, before: &AppSpec, now: &str) -> Result<(), SpecError> {
+    let mut replaced = BTreeSet::new();
+    for workload in before.workloads()? {
+        let Some(entry) = spec.objects.iter_mut().find(|it| ObjectId::of(it) == workload.id) else {
+            continue;
+        };
+        let followed = text(&workload.entry["metadata"]["annotations"][RESTARTS_AFTER]);
+        if *entry == *workload.entry
+            && !app::is_stopped(entry)
+            && followed.split(',').any(|it| replaced.contains(it))
+        {
+            app::restart(entry, now);
+        }
+        if *entry != *workload.entry {
+            replaced.insert(workload.service);
+        }
+    }
+    Ok(())
 }
 
 // === impl Variables ===
@@ -171,7 +189,7 @@ impl Variables {
 
     /// Returns the revision that runs with changed variables, and the Secrets that it adds.
     ///
-    /// `secrets` has the data of those that run, and `key` is that of the hashes.
+    /// `secrets` has the data of those that run, `key` is that of the hashes, and `now` the time as text.
     ///
     /// # Errors
     /// If a variable is also used outside of environments, or is required and loses its value.
@@ -182,6 +200,7 @@ impl Variables {
         secrets: &BTreeMap<String, Data>,
         key: &[u8],
         changes: &Changes,
+        now: &str,
     ) -> Result<(AppSpec, Vec<HashedSecret>), VariableError> {
         let mut next = Self { set: with_changes(&self.set, changes), ..self.clone() };
         next.usage.values.retain(|name, _| !changes.contains_key(name));
@@ -196,40 +215,47 @@ impl Variables {
         }
 
         let name = app.metadata.name.as_deref().unwrap_or_default();
-        let mut spec = AppSpec { rollback_to: None, ..running.clone() };
-        for entry in spec.objects.iter_mut().filter(|entry| ObjectId::of(entry).workload_kind().is_some()) {
-            skip_after_rollback(app, entry);
+        let mut unchanged = AppSpec { rollback_to: None, ..running.clone() };
+        for entry in
+            unchanged.objects.iter_mut().filter(|entry| ObjectId::of(entry).workload_kind().is_some())
+        {
+            api_typed::app::skip_after_rollback(app, entry);
         }
 
+        let mut spec = unchanged.clone();
         let mut added = Vec::new();
-        for container in spec.objects.iter_mut().flat_map(containers) {
-            let own = text(&container["name"]).to_owned();
-            let found = self.usage.services.iter().find(|(service, _)| object_name(service) == own);
-            let Some((service, environment)) = found else { continue };
+        let mut all: Vec<&mut Value> = spec.objects.iter_mut().flat_map(containers).collect();
+        for (service, environment) in &self.usage.services {
+            let own = object_name(service);
+            let Some(main) = all.iter().find(|it| it["name"] == own.as_str()) else { continue };
+            let current = environment_of(main, secrets)?;
+            let updates = Self::updates(environment, changes, &values)?;
 
-            let current = environment_of(container, secrets)?;
-            let mut data = current.clone();
-            for (key, value) in Self::updates(environment, changes, &values)? {
-                data.remove(&key);
-                data.extend(value.map(|value| (key, value.into_bytes())));
-            }
+            let hooks = format!("{own}-pre-start-");
+            for container in all
+                .iter_mut()
+                .filter(|it| it["name"] == own.as_str() || text(&it["name"]).starts_with(&hooks))
+            {
+                // A value that differs from that of the service is the hook's own.
+                let mut data = environment_of(container, secrets)?;
+                for (key, value) in &updates {
+                    if data.get(key) == current.get(key) {
+                        data.remove(key);
+                        data.extend(value.clone().map(|value| (key.clone(), value.into_bytes())));
+                    }
+                }
 
-            if data == current {
-                continue;
-            }
-            if has_followers(running, service) {
-                let reason = format!("{service} has `pre_start` hooks, or dependents with `restart: true`");
-                return Err(VariableError::NeedsDeployment(reason));
-            }
-
-            if data.is_empty() {
-                container.as_object_mut().and_then(|fields| fields.remove("envFrom"));
-            } else {
-                let secret = HashedSecret::new(name, &format!("{own}-env"), key, data);
-                container["envFrom"] = json!([{"secretRef": {"name": secret.name}}]);
-                added.push(secret);
+                if data.is_empty() {
+                    container.as_object_mut().and_then(|fields| fields.remove("envFrom"));
+                } else if data != environment_of(container, secrets)? {
+                    let secret =
+                        HashedSecret::new(name, &format!("{}-env", text(&container["name"])), key, data);
+                    container["envFrom"] = json!([{"secretRef": {"name": secret.name}}]);
+                    added.push(secret);
+                }
             }
         }
+        restart_dependents(&mut spec, &unchanged, now)?;
 
         let objects = json!(spec.objects).to_string();
         spec.secrets.retain(|name| objects.contains(name.as_str()));

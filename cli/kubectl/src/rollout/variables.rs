@@ -175,7 +175,8 @@ impl Stored {
         };
 
         let secrets = current(client, app.namespace(), None, &running, &[]).await?.secrets;
-        variables.revision(app, &running, &secrets, &key.0, changes).map_err(refusal)
+        let now = jiff::Timestamp::now().to_string();
+        variables.revision(app, &running, &secrets, &key.0, changes, &now).map_err(refusal)
     }
 }
 

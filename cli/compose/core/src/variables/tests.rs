@@ -47,7 +47,7 @@ fn deploy(dotenv: Option<&str>, set: &str) -> (Variables, AppSpec, BTreeMap<Stri
 fn change(dotenv: Option<&str>, set: &str, words: &str) -> Result<AppSpec, VariableError> {
     let (variables, spec, secrets) = deploy(dotenv, set);
     let app = App::new("shop", spec.clone());
-    Ok(variables.revision(&app, &spec, &secrets, b"", &changes(words))?.0)
+    Ok(variables.revision(&app, &spec, &secrets, b"", &changes(words), "now")?.0)
 }
 
 #[test]
@@ -61,8 +61,11 @@ fn change_gives_the_revision_of_a_deployment() {
 }
 
 #[test]
-fn service_whose_dependents_restart_needs_a_deployment() {
-    assert!(matches!(change(None, "PASSWORD=a", "PASSWORD=b"), Err(VariableError::NeedsDeployment(_))));
+fn dependents_with_restart_are_replaced_too() {
+    let spec = change(None, "PASSWORD=a", "PASSWORD=b").unwrap();
+    assert_eq!(spec.secrets, deploy(None, "PASSWORD=b").1.secrets);
+    let cache = spec.entry(&ObjectId::new("apps", "Deployment", "cache")).unwrap();
+    assert_eq!(cache["spec"]["template"]["metadata"]["annotations"][app::RESTARTED_AT], "now");
 }
 
 #[test]
