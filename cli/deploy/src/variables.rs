@@ -77,7 +77,10 @@ pub async fn load(
             );
             options.fallbacks.insert(name.clone(), value.clone());
         }
-        project = Project { routes: project.routes, ..load(&options, &disk)? };
+
+        let routes = project.routes;
+        project = load(&options, &disk)?;
+        generator.add_routes(&mut project, routes);
     }
 
     print_warnings(&project.warnings);

@@ -69,12 +69,23 @@ fn declared(
 ) -> Option<Route> {
     let (label, port) = host_variable(key)?;
     let value = service.environment.get(key)?.as_ref()?;
-    let used = project.usage.services.get(&service.name)?.entries.get(key)?.names(key);
-    let source = used.iter().find(|name| generated.get(*name) == Some(value))?;
-    let (_, source_port) = host_variable(source).filter(|(other, _)| *other == label)?;
+    let usage = &project.usage;
+    let used = usage.services.get(&service.name)?.entries.get(key)?.names(key);
+    let source =
+        used.iter().find(|name| generated.get(*name) == Some(value)).and_then(|name| host_variable(name));
 
-    let port = port.or(source_port);
-    Some(Route { service: service.name.clone(), variable: key.to_owned(), label, port, host: String::new() })
+    // An ordinary project can have a variable such as `SERVICE_URL_PREFIX=/api`.
+    let has_path = value.starts_with('/')
+        && (port.is_some() || label == object_name(&service.name) || usage.names().contains(key));
+    let path = if has_path { value.as_str() } else { "/" };
+    let source = source.filter(|(other, _)| *other == label);
+    (has_path || source.is_some()).then(|| Route {
+        service: service.name.clone(),
+        variable: key.to_owned(),
+        port: port.or(source.and_then(|(_, port)| port)),
+        path: path.to_owned(),
+        host: String::new(),
+    })
 }
 
 // === impl Generator ===
@@ -99,15 +110,38 @@ impl Generator<'_> {
             let node = project.source.find(&["services", &route.service, "environment", &route.variable]);
             (route.port.is_none(), node.map(|node| node.location.line))
         });
-        let mut labels = BTreeSet::new();
-        routes.retain(|route| labels.insert(route.label.clone()));
-
+        let label_of = |route: &Route| host_variable(&route.variable).unwrap_or_default().0;
         let mut taken = BTreeSet::new();
+        routes.retain(|route| taken.insert((label_of(route), route.path.clone())));
+
+        let mut hosts = BTreeMap::<String, String>::new();
+        for route in &routes {
+            let label = label_of(route);
+            let chosen = self
+                .chosen_hosts(project, route)
+                .into_iter()
+                .find(|host| hosts.values().all(|it| it != host));
+            let host = chosen.unwrap_or_else(|| self.default_host(&label));
+            hosts.entry(label).or_insert(host);
+        }
         for route in &mut routes {
-            let chosen = self.chosen_hosts(project, route).into_iter().find(|it| taken.insert(it.clone()));
-            route.host = chosen.unwrap_or_else(|| self.default_host(&route.label));
+            route.host = hosts.get(&label_of(route)).cloned().unwrap_or_default();
         }
         routes
+    }
+
+    /// Gives a project its routes. A variable that has a path as its value gets the host before it.
+    pub fn add_routes(&self, project: &mut Project, routes: Vec<Route>) {
+        project.routes = routes;
+        for route in project.routes.clone() {
+            let start = self.value(&route.variable, project).unwrap_or_default();
+            let Some(service) = project.services.get_mut(&route.service) else { continue };
+            if let Some(Some(value)) = service.environment.get_mut(&route.variable)
+                && value.starts_with('/')
+            {
+                *value = start + value.trim_end_matches('/');
+            }
+        }
     }
 
     /// Returns the hosts that the user has given to the service of a route, and then those that name no service.
@@ -132,7 +166,8 @@ impl Generator<'_> {
 
     fn host(&self, name: &str, project: &Project) -> Option<String> {
         let (label, _) = host_variable(name)?;
-        let route = project.routes.iter().find(|it| it.label == label);
+        let route =
+            project.routes.iter().find(|it| host_variable(&it.variable).is_some_and(|it| it.0 == label));
         let only =
             self.options.hosts.first().filter(|_| project.routes.is_empty() && !project.services.is_empty());
         let host = route.map(|it| it.host.clone()).or(only.map(|it| it.host.clone()));

@@ -14,8 +14,7 @@ const DEFAULT_ISSUER: &str = "default";
 ///
 /// Without an `issuer`, only public names get certificates. With the issuer `none`, no name does.
 pub fn ingress(name: &str, service: &str, port: u16, hosts: &[String], issuer: Option<&str>) -> Value {
-    let backend = json!({"service": {"name": service, "port": {"number": port}}});
-    let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
+    let paths = [path("/", service, port)];
     let rules: Vec<Value> =
         hosts.iter().map(|host| json!({"host": host, "http": {"paths": paths}})).collect();
     // With one certificate for each host, a name whose DNS record is wrong does not hold up the others.
@@ -33,6 +32,12 @@ pub fn ingress(name: &str, service: &str, port: u16, hosts: &[String], issuer: O
     });
     prune(&mut object);
     object
+}
+
+/// Returns the part of a rule that sends the requests with a prefix to a port of a Service.
+pub(crate) fn path(prefix: &str, service: &str, port: u16) -> Value {
+    let backend = json!({"service": {"name": service, "port": {"number": port}}});
+    json!({"path": prefix, "pathType": "Prefix", "backend": backend})
 }
 
 pub(crate) fn has_certificate(host: &str, issuer: Option<&str>) -> bool {

@@ -59,7 +59,10 @@ pub(crate) fn members<'a>(
         let name = &member.service.name;
         member.hosts.sort();
         member.hosts.dedup();
-        for host in &member.hosts {
+        // Services can share a host whose routes have different paths.
+        let has_route =
+            |host: &String| project.routes.iter().any(|it| it.host == *host && it.service == *name);
+        for host in member.hosts.iter().filter(|host| !has_route(host)) {
             if let Some(other) = owners.insert(host.clone(), name) {
                 cx.refuse(&key.at("host"), format!("{other} has the host {host} too; remove one of them"));
             }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
 use crate::extension::EXTENSION;
-use crate::ingress::ingress;
+use crate::ingress::{ingress, path};
 use crate::names::object_name;
 use crate::ports::{self, Port, TCP};
 use crate::workload::{Kind, Workload, Workloads};
@@ -185,9 +185,13 @@ fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: 
         }
         let mut object = ingress(&name, &workload.name, port, &member.hosts, issuer);
         for (index, host) in member.hosts.iter().enumerate() {
-            if let Some(port) = cx.project.routes.iter().find(|it| it.host == *host).and_then(|it| it.port) {
-                let backend = &mut object["spec"]["rules"][index]["http"]["paths"][0]["backend"];
-                backend["service"]["port"]["number"] = port.into();
+            let routes =
+                cx.project.routes.iter().filter(|it| it.host == *host && it.service == member.service.name);
+            let paths = Vec::from_iter(
+                routes.map(|route| path(&route.path, &workload.name, route.port.unwrap_or(port))),
+            );
+            if !paths.is_empty() {
+                object["spec"]["rules"][index]["http"]["paths"] = paths.into();
             }
         }
         object["metadata"]["labels"] = workload.selector(cx);

@@ -56,8 +56,8 @@ pub struct Route {
     pub port: Option<u16>,
     /// Hostname.
     pub host: String,
-    /// Part of the variable that names the host: `web`.
-    pub label: String,
+    /// Prefix of the paths.
+    pub path: String,
 }
 
 /// An entry of the top-level `networks`.

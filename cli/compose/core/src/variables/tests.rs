@@ -94,7 +94,7 @@ services:
     exclude_from_hc: true
     environment: [SERVICE_URL_WEB_3000, "KEY=$SERVICE_PASSWORD_64_KEY", "SERVICE_URL_PREFIX=/x"]
     volumes: ["data:/data", {type: bind, source: ./run, target: /run.sh, content: "echo $A"}]
-  api: {image: api, restart: always, environment: [SERVICE_URL_WEB, SERVICE_FQDN_ADMIN_82]}
+  api: {image: api, restart: always, environment: ["SERVICE_URL_WEB_81=/api", SERVICE_FQDN_ADMIN_82]}
 "#;
     let files = files(text, None);
     let options = options(&["shop.org"]);
@@ -104,21 +104,21 @@ services:
     let names = compose_model::generated_variables(&loader, &files);
     loader.fallbacks = generator.values(&names, &Project::default());
     let mut project = compose_model::load(&loader, &files).unwrap();
-    project.routes = generator.routes(&project, &loader.fallbacks);
+    let routes = generator.routes(&project, &loader.fallbacks);
+    generator.add_routes(&mut project, routes);
 
     let value = |service: &str, key: &str| project.services[service].environment[key].clone().unwrap();
     assert_eq!(value("web", "KEY").len(), 64);
     assert_eq!(value("web", "SERVICE_URL_PREFIX"), "/x");
     assert_eq!(generator.values(&names, &project)["SERVICE_URL_WEB"], "https://shop.org");
     assert_eq!(project.configs["web-file-0"].content.as_deref(), Some("echo $A"));
+    assert_eq!(value("api", "SERVICE_URL_WEB_81"), "https://shop.org/api");
 
     let spec = translate(&project, &options, &Inputs::default()).unwrap().spec;
     let ingress = &spec.entry(&ObjectId::new("networking.k8s.io", "Ingress", "api")).unwrap()["spec"];
     assert_eq!(ingress["rules"][0]["host"], "admin-shop.orlop-1.sslip.io");
     assert_eq!(ingress["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"]["number"], 82);
-    assert!(ingress["tls"].as_array().is_none_or(Vec::is_empty));
-
-    let ingress = &spec.entry(&ObjectId::new("networking.k8s.io", "Ingress", "web")).unwrap()["spec"];
+    assert_eq!(ingress["rules"][1]["http"]["paths"][0]["path"], "/api");
     assert_eq!(ingress["tls"], json!([{"hosts": ["shop.org"], "secretName": "tls-shop.org"}]));
 }
 
