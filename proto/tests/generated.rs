@@ -20,7 +20,7 @@ fn check(proto: &str, package: &str, file: &str) {
     let builder = builder.btree_map(".csi.v1").btree_map(".v1beta1").btree_map(".dra");
     builder.out_dir(&out).compile_fds(files).expect("generated code");
     let code = fs::read_to_string(out.join(format!("{package}.rs"))).expect("generated code");
-    let expected = format!("//! Generated from `{name}`; `cargo test -p orlop-proto` updates it.\n\n{code}");
+    let expected = format!("//! Generated from `{name}`; `cargo test -p proto` updates it.\n\n{code}");
     let path = root.join(file);
     if fs::read_to_string(&path).ok().as_ref() != Some(&expected) {
         fs::write(&path, expected).expect("a writable file");

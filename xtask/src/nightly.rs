@@ -223,7 +223,7 @@ fn protobuf_test_data(kubernetes: &Path) -> Result<()> {
         .current_dir(kubernetes);
     let output = list.stderr(Stdio::inherit()).output().context("cannot start go")?;
     ensure!(output.status.success(), "cannot find the Go module k8s.io/api");
-    let mut test = cargo::command(&["test", "-p", "orlop-api", "--lib", "protobuf", "--", "--ignored"]);
+    let mut test = cargo::command(&["test", "-p", "api", "--lib", "protobuf", "--", "--ignored"]);
     execute(test.env("GO_TESTDATA", String::from_utf8_lossy(&output.stdout).trim()))
 }
 
@@ -237,8 +237,8 @@ fn gateway_api() -> Result<()> {
 
 fn vm() -> Result<()> {
     execute(&mut script("e2e/clients/prepare-guest"))?;
-    let runtime = test_executable(&["-p", "orlop-runtime", "--test", "runtime"])?;
-    let hostfs = test_executable(&["-p", "orlop-hostfs", "--lib"])?;
+    let runtime = test_executable(&["-p", "runtime", "--test", "runtime"])?;
+    let hostfs = test_executable(&["-p", "hostfs", "--lib"])?;
 
     // An emulated machine keeps all cores busy, so the tests run one at a time.
     execute(pytest("vm")?.env("ORLOP_TEST_RUNTIME_TESTS", runtime).env("ORLOP_TEST_HOSTFS_TESTS", hostfs))
@@ -258,7 +258,7 @@ fn simulator() -> Result<()> {
         std::fs::remove_file(&journal).with_context(|| format!("cannot remove {}", journal.display()))?;
     }
     let flags = ["--journal".to_owned(), journal.display().to_string()];
-    let mut plans = cargo::command(&["test", "--profile", "sim", "-p", "orlop-sim", "--test", "main"]);
+    let mut plans = cargo::command(&["test", "--profile", "sim", "-p", "sim", "--test", "main"]);
     let plans = execute(plans.args(["--", "--nocapture", "plans_predict"]).env("ORLOP_PLAN_SEEDS", "10000"));
     all([plans, sim::sweep(&[]).and_then(no_violations), sim::mutants(&flags).and_then(no_violations)])
 }
@@ -268,7 +268,7 @@ fn load() -> Result<()> {
     let mut tests = suite_command("under_load");
     let cluster = execute(tests.args(["--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", &orlop));
     let cluster = all([cluster, on_shared_cluster(&orlop)]);
-    let mut gateway = cargo::command(&["test", "--release", "-p", "orlop-gateway", "--test", "gateway"]);
+    let mut gateway = cargo::command(&["test", "--release", "-p", "gateway", "--test", "gateway"]);
     all([cluster, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
 }
 
@@ -329,7 +329,7 @@ fn apps() -> Result<()> {
 fn endurance() -> Result<()> {
     let first_seed = SystemTime::UNIX_EPOCH.elapsed().context("the clock is before 1970")?.as_secs();
     let mut edits =
-        cargo::command(&["test", "--release", "-p", "orlop-edits", "--", "--nocapture", "random_edits"]);
+        cargo::command(&["test", "--release", "-p", "edits", "--", "--nocapture", "random_edits"]);
     edits.env("ORLOP_EDITS_FIRST_SEED", first_seed.to_string()).env("ORLOP_EDITS_SEEDS", "1000");
 
     let run = |flags: &[&str]| execute(endurance::command(&[])?.args(flags));
@@ -362,9 +362,9 @@ fn fuzz() -> Result<()> {
 fn benchmarks() -> Result<()> {
     execute(&mut cargo::command(&["build", "-p", "orlop", "--features", "jemalloc", "--profile", "dist"]))?;
     let mut scheduler =
-        cargo::command(&["test", "--release", "-p", "orlop-scheduler-core", "--test", "main", "speed::"]);
+        cargo::command(&["test", "--release", "-p", "scheduler-core", "--test", "main", "speed::"]);
     let scheduler = execute(scheduler.args(["--", "--ignored", "--nocapture"]));
-    let mut explain = cargo::command(&["test", "--release", "-p", "orlop-explain-core", "--lib"]);
+    let mut explain = cargo::command(&["test", "--release", "-p", "explain-core", "--lib"]);
     let explain = execute(explain.args(["--", "--ignored", "--nocapture", "large_cluster"]));
     let benchmarks = BENCHMARKS.iter().map(|name| execute(&mut cargo::command(&["benchmark", name])));
     all(benchmarks.chain([scheduler, explain]))
@@ -401,7 +401,7 @@ fn pytest(folder: &str) -> Result<Command> {
 
 /// Returns the command that runs a suite of the end-to-end tests. Further arguments go to the test harness.
 fn suite_command(suite: &str) -> Command {
-    cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "main", "--", suite])
+    cargo::command(&["test", "--release", "-p", "e2e", "--test", "main", "--", suite])
 }
 
 /// Returns the command for a script of the workspace.

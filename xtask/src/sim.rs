@@ -63,7 +63,7 @@ fn after<'a>(output: &'a str, prefix: &str) -> Option<&'a str> {
 /// Builds the simulator from a source tree, and returns the path of the binary.
 fn build(tree: &Path, target: &Path) -> Result<PathBuf> {
     let mut command = Command::new("cargo");
-    command.args(["build", "--profile=sim", "--quiet", "-p", "orlop-sim", "--target-dir"]).arg(target);
+    command.args(["build", "--profile=sim", "--quiet", "-p", "sim", "--target-dir"]).arg(target);
     command.current_dir(tree);
     run_command(command)?;
     Ok(target.join("sim/sim"))

@@ -264,7 +264,7 @@ impl Options {
             "select tests in one way only: with --all, with --changed, with --suite, or with -p and --test"
         );
         if !options.suites.is_empty() {
-            options.selection = ["-p", "orlop-e2e", "--test", "main"].map(str::to_owned).into();
+            options.selection = ["-p", "e2e", "--test", "main"].map(str::to_owned).into();
         }
         Ok(options)
     }
@@ -277,14 +277,14 @@ mod tests {
     #[test]
     fn arguments_are_parsed() {
         let parse = |line: &str| Options::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).ok();
-        let selection = ["-p", "orlop-e2e"].map(str::to_owned).to_vec();
+        let selection = ["-p", "e2e"].map(str::to_owned).to_vec();
         let expected = Options {
             selection,
             filter: Some("dns".to_owned()),
             jobs: NonZero::new(1),
             ..Options::default()
         };
-        assert_eq!(parse("-p orlop-e2e dns --jobs 1"), Some(expected));
+        assert_eq!(parse("-p e2e dns --jobs 1"), Some(expected));
         assert_eq!(parse("--changed").unwrap().changed_since.unwrap(), "main");
         assert_eq!(parse("--changed=HEAD~2").unwrap().changed_since.unwrap(), "HEAD~2");
         assert!(parse("--no-run --jobs 2").unwrap().is_quick());

@@ -7,7 +7,7 @@ use crate::sources::{self, Source};
 use crate::{dependency_rules, syntax};
 
 /// Package that gives the tests of each other package the features of the whole workspace.
-pub const WORKSPACE_HACK: &str = "orlop-workspace-hack";
+pub const WORKSPACE_HACK: &str = "workspace-hack";
 
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {

@@ -2,7 +2,7 @@
 //!
 //! A target fails by a panic: of the code under test, or of an assertion in the target. There are two ways to run them:
 //!
-//! - `cargo test -p orlop-fuzz` runs the inputs in `corpus/TARGET.tar.gz`, and some mutations of them.
+//! - `cargo test -p fuzz` runs the inputs in `corpus/TARGET.tar.gz`, and some mutations of them.
 //! - `cargo xtask fuzz` runs libFuzzer (`libfuzzer/`), which is guided by coverage.
 //!
 //! When you fix a bug, add the input that found it: `cargo xtask fuzz --only TARGET --add FILE`.

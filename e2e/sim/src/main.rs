@@ -1,4 +1,4 @@
-//! Command line of the simulator: `cargo run --profile sim -p orlop-sim -- --seed S`.
+//! Command line of the simulator: `cargo run --profile sim -p sim -- --seed S`.
 
 use std::process::{Command, ExitCode};
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn print_violation(options: Options, report: &Report) {
     println!("seed {seed} breaks {}: {}", violation.checker, violation.message);
     println!("commit {}", commit());
     println!(
-        "replay: cargo run --profile sim -p orlop-sim -- --seed {seed} --level {} --duration {duration}{faults}{action}",
+        "replay: cargo run --profile sim -p sim -- --seed {seed} --level {} --duration {duration}{faults}{action}",
         level.name()
     );
 }

@@ -10,7 +10,7 @@ fn sweep(level: Level, seeds: std::ops::Range<u64>, duration: u64) -> u64 {
         let name = level.name();
         assert_eq!(
             report.violation, None,
-            "cargo run --profile sim -p orlop-sim -- --seed {seed} --level {name} --duration {duration}\n{:#?}",
+            "cargo run --profile sim -p sim -- --seed {seed} --level {name} --duration {duration}\n{:#?}",
             report.last_lines
         );
         preemptions += report.preemptions;

@@ -1,4 +1,4 @@
-//! Measures scheduling decisions per second. Run with `cargo test --release -p orlop-scheduler-core --test main speed --
+//! Measures scheduling decisions per second. Run with `cargo test --release -p scheduler-core --test main speed --
 //! --ignored --nocapture`.
 
 use std::sync::Arc;

@@ -14,7 +14,7 @@ const BUILD_SETTINGS: &[&str] = &["Cargo.toml", "Cargo.lock", "rust-toolchain.to
 /// Package whose tests check all files of the workspace.
 const CHECKS_ALL_FILES: &str = "xtask";
 /// Package with the end-to-end tests. They start the binary, which Cargo does not know as a dependency.
-const END_TO_END: &str = "orlop-e2e";
+const END_TO_END: &str = "e2e";
 /// Package of the binary.
 const BINARY: &str = "orlop";
 
@@ -126,7 +126,7 @@ mod tests {
             package("proxy", "proxy/", &["proxy-core"], &["fixtures"]),
             package("proxy-core", "proxy/core/", &[], &[]),
             package("fixtures", "fixtures/", &[], &[]),
-            package("orlop-e2e", "e2e/", &[], &[]),
+            package("e2e", "e2e/", &[], &[]),
             package("xtask", "xtask/", &[], &[]),
         ];
         let text = r#"run("docs"); include_str!("../../docs/start.md"); root.join("deploy/examples")"#;
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn change_affects_dependents_and_the_end_to_end_tests() {
         check(&[], &[]);
-        check(&["proxy/core/src/lib.rs"], &["orlop", "orlop-e2e", "proxy", "proxy-core", "xtask"]);
-        check(&["proxy/src/lib.rs"], &["orlop", "orlop-e2e", "proxy", "xtask"]);
+        check(&["proxy/core/src/lib.rs"], &["e2e", "orlop", "proxy", "proxy-core", "xtask"]);
+        check(&["proxy/src/lib.rs"], &["e2e", "orlop", "proxy", "xtask"]);
     }
 
     #[test]
@@ -148,13 +148,13 @@ mod tests {
 
     #[test]
     fn data_affects_its_readers() {
-        check(&["docs/start.md"], &["orlop-e2e", "xtask"]);
-        check(&["deploy/examples/web.yaml"], &["orlop-e2e", "xtask"]);
+        check(&["docs/start.md"], &["e2e", "xtask"]);
+        check(&["deploy/examples/web.yaml"], &["e2e", "xtask"]);
         check(&["docs/other.md"], &["xtask"]);
     }
 
     #[test]
     fn build_settings_affect_all_packages() {
-        check(&["Cargo.lock"], &["fixtures", "orlop", "orlop-e2e", "proxy", "proxy-core", "xtask"]);
+        check(&["Cargo.lock"], &["e2e", "fixtures", "orlop", "proxy", "proxy-core", "xtask"]);
     }
 }

@@ -29,7 +29,7 @@ struct Measurements {
 }
 
 #[test]
-#[ignore = "measures time: cargo test --release -p orlop-explain-core -- --ignored --nocapture large_cluster"]
+#[ignore = "measures time: cargo test --release -p explain-core -- --ignored --nocapture large_cluster"]
 fn large_cluster() {
     let before = cluster();
     let mut after = before.clone();
