@@ -101,10 +101,10 @@ const OTHER_CORES: &[(&str, &str)] = &[
     ("api", "api/src/"),
     ("api-admin", "api/admin/src/"),
     ("api-typed", "api/typed/src/"),
-    ("command-plan", "cli/plan/src/"),
-    ("cri", "nodeagent/cri/src/"),
-    ("explain-types", "explain/types/src/"),
-    ("oci", "registry/oci/src/"),
+    ("command-plan", "api/plan/src/"),
+    ("cri", "api/cri/src/"),
+    ("explain-types", "api/explain/src/"),
+    ("oci", "host/oci/src/"),
 ];
 
 /// Returns all violations, one line each.
@@ -221,7 +221,7 @@ fn check_layers(name: &str, dependencies: &BTreeSet<&str>, clients: &BTreeSet<&s
     let forbidden = dependencies.iter().filter(|other| is_forbidden(other));
     forbidden
         .map(|other| {
-            format!("{name}: must not depend on {other}; move what both need to api/ or explain/types")
+            format!("{name}: must not depend on {other}; move what both need to api/ or api/explain")
         })
         .collect()
 }

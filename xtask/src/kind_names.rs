@@ -28,7 +28,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ),
     ("cli/web/src/streams.rs", "the names of streams look like resources"),
     ("explain/core/src/", "explanations follow references between kinds, and name permissions as roles do"),
-    ("explain/types/src/", "the status of an App names the kinds of workloads, and risks depend on kinds"),
+    ("api/explain/src/", "the status of an App names the kinds of workloads, and risks depend on kinds"),
     ("nodeagent/src/server/listener.rs", "the kubelet API has the path `/pods`"),
     ("scheduler/core/src/resources.rs", "nodes have the resource `pods`"),
 ];

@@ -310,7 +310,7 @@ fn backups() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let mut tests = suite_command("lifecycle");
     let servers = execute(tests.args(["--ignored", "backups_"]).env("ORLOP_TEST_BINARY", orlop));
-    all([servers, execute(&mut script("cli/backup/core/bugs/run"))])
+    all([servers, execute(&mut script("backup/core/bugs/run"))])
 }
 
 fn images() -> Result<()> {
