@@ -2341,6 +2341,25 @@ SECTIONS { .text.used : {
  .text._ZN6hostfs3nfs12is_supported17h*
  .text.unlikely._ZN5alloc7raw_vec*
 )
+*/libvolume_store-*.rlib:*(
+ .text._RNvMs5_NtNtCsjrHSEGnQ3l9_3std2io5errorNtB5_5Error4kind*
+ .text._RNvXsz_Nt*
+ .text._ZN44_$LT$$RF$T$u20$as$u20$core..fmt..Display$GT$3fmt17h*
+ .text._ZN4core3ptr42*
+ .text._ZN4core3ptr48*
+ .text._ZN4core3ptr67drop_in_place$LT$*
+ .text._ZN4core3str21_$LT$impl$u20$str$GT$12trim_matches17h*
+ .text._ZN5alloc4sync16Arc$LT$T$C$A$GT$9drop_slow17h*
+ .text._ZN12volume_store11loop_volume4list17h*
+ .text._ZN12volume_store11loop_volume7freezer7Freezer4stop17h*
+ .text._ZN12volume_store11loop_volume7list_in17h*
+ .text._ZN12volume_store11loop_volume8replaced4list17h*
+ .text._ZN12volume_store11loop_volume8replaced7list_in17h*
+ .text._ZN12volume_store11loop_volume8snapshot7recover17h*
+ .text._ZN12volume_store11remove_tree11remove_tree17h*
+ .text._ZN12volume_store3nfs12is_supported17h*
+ .text.unlikely._ZN5alloc7raw_vec*
+)
 */libhosthttp-*.rlib:*(
  .text._ZN1*
  .text._ZN4core3ptr11*
@@ -7133,6 +7152,68 @@ SECTIONS { .text.used : {
  .text._ZN6hostfs4ext46*
  .text._ZN6hostfs4ext48is_clean17h*
  .text._ZN6hostfs6mounts*
+ .text._ZN6rustix2fs5statx5statx17h*
+ .text._ZN8*
+ .text._ZN9*
+)
+*/libvolume_store-*.rlib:*(
+ .text._RNvMsD_NtCsgEmfK2I1SDS_4core3numy16from_ascii_radix*
+ .text._RNvXs*
+ .text._ZN106_$LT$core..iter..adapters..GenericShunt$LT$I$C$R$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4next17h*
+ .text._ZN10serde_core2de5impls*
+ .text._ZN10serde_core3ser5impls*
+ .text._ZN10serde_json*
+ .text._ZN111_$LT$alloc..vec..Vec$LT$T$GT$$u20$as$u20$alloc..vec..spec_from_iter_nested..SpecFromIterNested$LT$T$C$I$GT$$GT$9from_iter17h*
+ .text._ZN22*
+ .text._ZN3nix5mount5linux5mount*
+ .text._ZN3std2*
+ .text._ZN4core3ptr118drop_in_place$LT$alloc..vec..Vec$LT$alloc..sync..Arc$LT$hostfs..loop_volume..replication..replica..Replica$GT$$GT$$GT$17h*
+ .text._ZN4core3ptr16*
+ .text._ZN4core3ptr38drop_in_place$LT$*
+ .text._ZN4core3ptr5*
+ .text._ZN4core3ptr7*
+ .text._ZN4core3ptr85drop_in_place$LT$*
+ .text._ZN4core3ptr93drop_in_place$LT$*
+ .text._ZN4core3str*
+ .text._ZN4core5slice4sort6shared9smallsort11insert_tail17h*
+ .text._ZN4core5slice4sort6shared9smallsort12sort4_stable17h*
+ .text._ZN4core5slice4sort6shared9smallsort19bidirectional_merge17h*
+ .text._ZN4core5slice4sort6stable*
+ .text._ZN52_$LT$$RF$mut$u20$T$u20$as$u20$core..fmt..Display$GT$3fmt17h*
+ .text._ZN5alloc11collections5btree3map*
+ .text._ZN5alloc11collections5btree6remove259_$LT$impl$u20$alloc..collections..btree..node..Handle$LT$alloc..collections..btree..node..NodeRef$LT$alloc..collections..btree..node..marker..Mut$C$K$C$V$C$alloc..collections..btree..node..marker..Leaf$GT$$C$alloc..collections..btree..node..marker..KV$GT$$GT$14remove_leaf_kv17h*
+ .text._ZN5alloc7raw_vec20RawVecInner$LT$A$GT$15try_allocate_in17h*
+ .text._ZN12volume_store11loop_device10LoopDevice*
+ .text._ZN12volume_store11loop_volume10LoopVolume*
+ .text._ZN12volume_store11loop_volume11replication5Files*
+ .text._ZN12volume_store11loop_volume11replication6random17h*
+ .text._ZN12volume_store11loop_volume11replication6sender*
+ .text._ZN12volume_store11loop_volume11replication6source6Source1*
+ .text._ZN12volume_store11loop_volume11replication6source6Source4open17h*
+ .text._ZN12volume_store11loop_volume11replication6source6Source5drain17h*
+ .text._ZN12volume_store11loop_volume11replication6source6Source6number17h*
+ .text._ZN12volume_store11loop_volume11replication7replica11commit_path17h*
+ .text._ZN12volume_store11loop_volume11replication7replica3fit17h*
+ .text._ZN12volume_store11loop_volume11replication7replica6*
+ .text._ZN12volume_store11loop_volume11replication7replica7Replica3new17h*
+ .text._ZN12volume_store11loop_volume11replication7replica7Replica4lock17h*
+ .text._ZN12volume_store11loop_volume11replication7replica7Replica6status17h*
+ .text._ZN12volume_store11loop_volume11replication8*
+ .text._ZN12volume_store11loop_volume13list_replicas17h*
+ .text._ZN12volume_store11loop_volume4thin*
+ .text._ZN12volume_store11loop_volume7balloon7Balloon*
+ .text._ZN12volume_store11loop_volume7changes*
+ .text._ZN12volume_store11loop_volume7extents*
+ .text._ZN12volume_store11loop_volume7freezer16open_file_system*
+ .text._ZN12volume_store11loop_volume9directory17h*
+ .text._ZN12volume_store4ext410add_blocks*
+ .text._ZN12volume_store4ext411block_group*
+ .text._ZN12volume_store4ext411first_group17h*
+ .text._ZN12volume_store4ext416has_known_format17h*
+ .text._ZN12volume_store4ext44*
+ .text._ZN12volume_store4ext46*
+ .text._ZN12volume_store4ext48is_clean17h*
+ .text._ZN12volume_store6mounts*
  .text._ZN6rustix2fs5statx5statx17h*
  .text._ZN8*
  .text._ZN9*

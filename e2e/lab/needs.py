@@ -66,7 +66,7 @@ PROBES: dict[str, Callable[[], bool]] = {
     "clients/prepare-apps": lambda: (clients_directory() / "apps/base.tar").exists(),
     "clients/prepare-guest": lambda: any(clients_directory().glob("guest/*/root.img")),
     # Paths of test programs that run in the guest; see vm/README.md.
-    "ORLOP_TEST_HOSTFS_TESTS": lambda: "ORLOP_TEST_HOSTFS_TESTS" in os.environ,
+    "ORLOP_TEST_VOLUME_TESTS": lambda: "ORLOP_TEST_VOLUME_TESTS" in os.environ,
     "ORLOP_TEST_RUNTIME_TESTS": lambda: "ORLOP_TEST_RUNTIME_TESTS" in os.environ,
 }
 

@@ -31,7 +31,7 @@ def test_runtime(bare_guest: Guest) -> None:
     assert "ignored (needs" not in run_rust_tests(bare_guest, "ORLOP_TEST_RUNTIME_TESTS", *skip)
 
 
-@pytest.mark.needs("ORLOP_TEST_HOSTFS_TESTS")
+@pytest.mark.needs("ORLOP_TEST_VOLUME_TESTS")
 def test_nfs(bare_guest: Guest) -> None:
     """The tests of the interface to the kernel's NFS pass."""
-    run_rust_tests(bare_guest, "ORLOP_TEST_HOSTFS_TESTS", "--ignored", "nfs::")
+    run_rust_tests(bare_guest, "ORLOP_TEST_VOLUME_TESTS", "--ignored", "nfs::")

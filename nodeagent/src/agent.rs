@@ -70,7 +70,7 @@ async fn run_kubelet(
     shutdown: CancellationToken,
 ) -> Result<(), KubeletError> {
     hostfs::blocking::run(|| create_pods_dir(&config.data_dir))?;
-    if let Err(error) = hostfs::loop_volume::snapshot::recover(&config.data_dir) {
+    if let Err(error) = volume_store::loop_volume::snapshot::recover(&config.data_dir) {
         tracing::error!(%error, "cannot thaw the volumes of an interrupted snapshot; use fsfreeze --unfreeze");
     }
     runtime.list_sandboxes().await.map_err(KubeletError::Runtime)?;

@@ -10,7 +10,7 @@ use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
 use cri::ContainerRuntime;
 use futures::future::BoxFuture;
-use hostfs::loop_volume::Freezer;
+use volume_store::loop_volume::Freezer;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use nodeagent_core::eviction::NodePressure;

@@ -12,8 +12,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use api_typed::local_volume::Space;
-use hostfs::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
-use hostfs::loop_volume::{self, LoopVolume, replaced};
+use volume_store::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
+use volume_store::loop_volume::{self, LoopVolume, replaced};
 use nodeagent_core::disk_thresholds::{copy_reserve, volume_reserve};
 use nodeagent_core::eviction::Observation;
 use nodeagent_core::local_volume::{Adjustment, FillDetector, SharedDisk, ThinVolume};
@@ -357,7 +357,7 @@ impl Drop for Balancer {
 
 #[cfg(test)]
 mod tests {
-    use hostfs::loop_volume::Content;
+    use volume_store::loop_volume::Content;
     use nix::mount::{MsFlags, mount};
 
     use super::*;

@@ -11,7 +11,7 @@ use api_typed::object::Object as _;
 use api_typed::shared_volume::{CLIENT_LABEL, Export, SERVER_LABEL, is_server};
 use api_typed::storage;
 use client::core::event_correlator::EventType;
-use hostfs::nfs::{self, Host, Role};
+use volume_store::nfs::{self, Host, Role};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use nodeagent_core::lifecycle::PodWorkerState;
 use serde_json::{Map, Value, json};

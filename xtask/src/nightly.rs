@@ -238,10 +238,10 @@ fn gateway_api() -> Result<()> {
 fn vm() -> Result<()> {
     execute(&mut script("e2e/clients/prepare-guest"))?;
     let runtime = test_executable(&["-p", "runtime", "--test", "runtime"])?;
-    let hostfs = test_executable(&["-p", "hostfs", "--lib"])?;
+    let volume = test_executable(&["-p", "volume-store", "--lib"])?;
 
     // An emulated machine keeps all cores busy, so the tests run one at a time.
-    execute(pytest("vm")?.env("ORLOP_TEST_RUNTIME_TESTS", runtime).env("ORLOP_TEST_HOSTFS_TESTS", hostfs))
+    execute(pytest("vm")?.env("ORLOP_TEST_RUNTIME_TESTS", runtime).env("ORLOP_TEST_VOLUME_TESTS", volume))
 }
 
 /// Builds the optimised test program that these flags of `cargo test` select, and returns its path.

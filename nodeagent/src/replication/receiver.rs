@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use hostfs::loop_volume::replication::{Receiver, Replica, Stream, VolumeId, serve};
+use volume_store::loop_volume::replication::{Receiver, Replica, Stream, VolumeId, serve};
 use nodeagent_core::replication::Files;
 use parking_lot::Mutex;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_typed::replication::{Fence, File, Problem, Reason, Report};
-use hostfs::loop_volume::Content;
-use hostfs::loop_volume::replication::{Source, VolumeId};
+use volume_store::loop_volume::Content;
+use volume_store::loop_volume::replication::{Source, VolumeId};
 use nodeagent_core::replication::assignments::{Assignments, Group};
 use nodeagent_core::replication::{Files, ReplicatedVolume};
 use tokio::sync::watch;

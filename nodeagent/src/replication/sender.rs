@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use api_typed::replication::CUT_INTERVAL;
 use client::core::event_correlator::EventType;
-use hostfs::loop_volume::changes;
-use hostfs::loop_volume::replication::{Source, send_cut};
+use volume_store::loop_volume::changes;
+use volume_store::loop_volume::replication::{Source, send_cut};
 use nodeagent_core::replication::assignments::Group;
 use parking_lot::Mutex;
 

@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use api_typed::replication::PORT;
-use hostfs::loop_volume::replication::Stream;
+use volume_store::loop_volume::replication::Stream;
 use parking_lot::Mutex;
 use rustls::{ClientConnection, StreamOwned};
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};

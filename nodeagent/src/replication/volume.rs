@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use api_typed::observation::ReplicaProgress;
 use api_typed::replication::{File, MAX_LAG, Problem, Reason, Report, Takeover};
-use hostfs::loop_volume::LoopVolume;
-use hostfs::loop_volume::balloon::MIN_FREE_BYTES;
-use hostfs::loop_volume::replication::{Replica, Source, State, VolumeId};
+use volume_store::loop_volume::LoopVolume;
+use volume_store::loop_volume::balloon::MIN_FREE_BYTES;
+use volume_store::loop_volume::replication::{Replica, Source, State, VolumeId};
 use jiff::Timestamp;
 use nodeagent_core::replication::{Files, ReplicatedVolume, Step};
 use parking_lot::Mutex;

@@ -13,7 +13,7 @@ use api_typed::observation::{
 use bytes::Bytes;
 use cri::{ContainerState, ContainerStatus, RuntimeError, SandboxStatus};
 use hostfs::blocking::may_block;
-use hostfs::loop_volume;
+use volume_store::loop_volume;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use k8s_openapi::api::core::v1::{Pod, Volume};

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hostfs::loop_volume::transfer::{self, PATH, PROTOCOL};
+use volume_store::loop_volume::transfer::{self, PATH, PROTOCOL};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api_typed::local_volume::has_full_allocation;
-use hostfs::loop_volume::replication::Source;
-use hostfs::loop_volume::{Content, LoopVolume};
+use volume_store::loop_volume::replication::Source;
+use volume_store::loop_volume::{Content, LoopVolume};
 use hostfs::mounts::is_mount_point;
 use nodeagent_core::volume::usage::VolumeUsage;
 use parking_lot::Mutex;

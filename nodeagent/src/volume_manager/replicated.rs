@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use api_typed::local_volume::{DRIVER, NODE_ATTRIBUTE};
 use hostfile::{Durability, ignore_not_found};
-use hostfs::loop_volume::{Content, LoopVolume};
+use volume_store::loop_volume::{Content, LoopVolume};
 use nodeagent_core::replication::assignments::{Assignments, MountRefusal};
 use nodeagent_core::replication::{Access, ReplicatedVolume, Saved};
 use nodeagent_core::volume::mount_table::{MountTable, Phase, Record};

@@ -12,7 +12,7 @@ use api_typed::object::Object as _;
 use api_typed::shared_volume::{Export, is_shared};
 use futures::FutureExt as _;
 use hostfs::mounts::is_mount_point;
-use hostfs::nfs::{self, Host};
+use volume_store::nfs::{self, Host};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use nix::mount::MsFlags;
 use nodeagent_core::volume::mount_table::Phase;

@@ -109,7 +109,7 @@ pub fn unmount_volumes(state_dir: &Path) -> io::Result<()> {
 /// Unmounts and removes a path below `root`, and the directories that were made for it. Never deletes content.
 fn remove_mount_point(root: &Path, path: &Path) -> io::Result<()> {
     let full = root.join(path);
-    hostfs::nfs::stop(&super::shared::server_dir(&full))?;
+    volume_store::nfs::stop(&super::shared::server_dir(&full))?;
     // Drivers should have done this, but a mount that stays would keep the disk busy.
     if hostfs::mounts::is_mount_point(&full)? {
         hostfs::mounts::unmount(&full)?;

@@ -55,11 +55,11 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
         runtime::purge(&dir)?;
         nodeagent::unmount_volumes(&dir).context("unmounting the volumes of pods")?;
         crate::disk_cache::delete(&dir)?;
-        let replicas = hostfs::loop_volume::list_replicas(&dir).context("listing the replicas of volumes")?;
+        let replicas = volume_store::loop_volume::list_replicas(&dir).context("listing the replicas of volumes")?;
         if !replicas.is_empty()
-            || !hostfs::loop_volume::list(&dir).context("listing the local volumes")?.is_empty()
+            || !volume_store::loop_volume::list(&dir).context("listing the local volumes")?.is_empty()
         {
-            let volumes = hostfs::loop_volume::directory(&dir);
+            let volumes = volume_store::loop_volume::directory(&dir);
             eprintln!(
                 "kept the local volumes in {}; delete it if their data is not needed",
                 volumes.display()

@@ -7,7 +7,7 @@ use super::metadata::{RuntimePaths, read};
 use super::{RuntimeStateFile, STATE_FILE};
 use crate::cgroup::CgroupManager;
 use crate::shim::{bundle, kill_if_running};
-use hostfs::loop_volume::{self, replication::Source};
+use volume_store::loop_volume::{self, replication::Source};
 use network::NetworkError;
 
 /// Directory of the pods' volumes, below the state directory. Some volumes are mounts.
@@ -40,7 +40,7 @@ pub fn has_state(state_dir: &Path) -> bool {
 /// containers, but not images. Works after a crash. Blocks, so it must not be called in an async task.
 pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     let failed = |source| PurgeError::Io { path: state_dir.to_owned(), source };
-    hostfs::loop_volume::snapshot::recover(state_dir).map_err(failed)?;
+    volume_store::loop_volume::snapshot::recover(state_dir).map_err(failed)?;
     let Some(state_file) = read::<RuntimeStateFile>(&state_dir.join(STATE_FILE)) else {
         return release_volumes(state_dir).map_err(failed);
     };

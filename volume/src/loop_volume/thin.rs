@@ -14,7 +14,7 @@ use super::freezer::DATA_DIR;
 use super::{Content, LoopVolume, extents, snapshot};
 use crate::ext4::{self, Identity, Layout};
 use crate::loop_device::LoopDevice;
-use crate::mounts;
+use hostfs::mounts;
 
 /// Volumes up to this size are fully allocated, because they could hardly take less space.
 const MAX_FULL_BYTES: u64 = 2 * MIN_FREE_BYTES;

@@ -26,7 +26,7 @@ use rustix::fs::{FallocateFlags, IFlags};
 
 use crate::ext4::{self, Identity, Layout};
 use crate::loop_device::LoopDevice;
-use crate::mounts;
+use hostfs::mounts;
 use balloon::Balloon;
 use block_copy::BlockCopy;
 pub use freezer::Freezer;

@@ -15,7 +15,7 @@ use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use rustix::fs::{Mode, OFlags};
 
-use crate::mounts::{self, is_mount_point};
+use hostfs::mounts::{self, is_mount_point};
 
 /// TCP port of the server.
 const PORT: u16 = 2049;

@@ -312,7 +312,7 @@ fn lost_events_are_noticed_and_zeroing_is_recorded() {
 
     a.sources[0].forget().unwrap();
     assert!(!instance.exists());
-    crate::mounts::unmount(&tracefs).unwrap();
+    hostfs::mounts::unmount(&tracefs).unwrap();
 }
 
 #[test]
