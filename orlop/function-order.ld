@@ -80,7 +80,7 @@ SECTIONS { .text.used : {
 */libaddr2line-*.rlib:*(
  .text.*
 )
-*/libadmin-*.rlib:*(
+*/libadmin_commands-*.rlib:*(
  .text._ZN10serde_core2de5impls8*
  .text._ZN10serde_core3ser10Serializer11collect_seq17h*
  .text._ZN10serde_json5value8to_value17h*
@@ -94,7 +94,7 @@ SECTIONS { .text.used : {
  .text._ZN4core3ptr168drop_in_place$LT$core..*
  .text._ZN4core5error5Error5cause17h*
  .text._ZN59_$LT$$u5b$Z$u3b$$u20$N$u5d$$u20$as$u20$zeroize..Zeroize$GT$7zeroize17h*
- .text._ZN5admin6backup8settings23default_verify_interval17h*
+ .text._ZN14admin_commands6backup8settings23default_verify_interval17h*
  .text._ZN5alloc11collections5btree3map25IntoIter$LT$K$C$V$C$A$GT$10dying_next17h*
  .text._ZN70_$LT$alloc..vec..Vec$LT$T$C$A$GT$$u20$as$u20$core..ops..drop..Drop$GT$4drop17h*
  .text._ZN72_$LT$core..slice..iter..IterMut$LT$Z$GT$$u20$as$u20$zeroize..Zeroize$GT$7zeroize17h*
@@ -106,7 +106,7 @@ SECTIONS { .text.used : {
  .text._ZN89_$LT$*
  .text._ZN98_$LT$$RF$mut$u20$serde_json..de..Deserializer$LT$R$GT$$u20$as$u20$serde_core..de..Deserializer$GT$18deserialize_struct17h*
  .text._ZN99_$LT$alloc..collections..btree..map..*
- .text._ZN9api_admin1_*
+ .text._ZN11admin_types1_*
 )
 */libadmin_client-*.rlib:*(
  .text._ZN12admin_client18clock_skew_warning17h*
@@ -123,7 +123,7 @@ SECTIONS { .text.used : {
  .text._ZN8*
  .text.unlikely._ZN6anyhow*
 )
-*/libagent-*.rlib:*(
+*/libagent_process-*.rlib:*(
  .text._RNv*
  .text._ZN10*
  .text._ZN11*
@@ -132,7 +132,7 @@ SECTIONS { .text.used : {
  .text._ZN12clap_builder*
  .text._ZN12futures_util6future8join_all8join_all17h*
  .text._ZN12gateway_core8fragment7combine17h*
- .text._ZN12network_core5peers10plan_peers17h*
+ .text._ZN16pod_network_core5peers10plan_peers17h*
  .text._ZN13*
  .text._ZN14*
  .text._ZN15*
@@ -153,29 +153,29 @@ SECTIONS { .text.used : {
  .text._ZN4core5array40_$LT$impl$u20$$u5b$T$u3b$$u20$N$u5d$$GT$7try_map17h*
  .text._ZN4core5error5Error5cause17h*
  .text._ZN4core6*
- .text._ZN5agent10disk_cache*
- .text._ZN5agent10kube_proxy13cluster_cidrs17h*
- .text._ZN5agent10kube_proxy6config17h*
- .text._ZN5agent10pod_*
- .text._ZN5agent11*
- .text._ZN5agent12agent_config1*
- .text._ZN5agent12cert_renewal*
- .text._ZN5agent12gateway_args1*
- .text._ZN5agent12node_*
- .text._ZN5agent12server_agent1*
- .text._ZN5agent13*
- .text._ZN5agent14*
- .text._ZN5agent16*
- .text._ZN5agent17wireguard_process*
- .text._ZN5agent4join1*
- .text._ZN5agent4join9save_node17h*
- .text._ZN5agent4stop12StopRequests*
- .text._ZN5agent5serve28_$u7b$$u7b$closure$u7d$$u7d$17h*
- .text._ZN5agent6doctor1*
- .text._ZN5agent6doctor7network1*
- .text._ZN5agent6reboot*
- .text._ZN5agent8*
- .text._ZN5agent9*
+ .text._ZN13agent_process10disk_cache*
+ .text._ZN13agent_process10kube_proxy13cluster_cidrs17h*
+ .text._ZN13agent_process10kube_proxy6config17h*
+ .text._ZN13agent_process10pod_*
+ .text._ZN13agent_process11*
+ .text._ZN13agent_process12agent_config1*
+ .text._ZN13agent_process12cert_renewal*
+ .text._ZN13agent_process12gateway_args1*
+ .text._ZN13agent_process12node_*
+ .text._ZN13agent_process12server_agent1*
+ .text._ZN13agent_process13*
+ .text._ZN13agent_process14*
+ .text._ZN13agent_process16*
+ .text._ZN13agent_process17wireguard_process*
+ .text._ZN13agent_process4join1*
+ .text._ZN13agent_process4join9save_node17h*
+ .text._ZN13agent_process4stop12StopRequests*
+ .text._ZN13agent_process5serve28_$u7b$$u7b$closure$u7d$$u7d$17h*
+ .text._ZN13agent_process6doctor1*
+ .text._ZN13agent_process6doctor7network1*
+ .text._ZN13agent_process6reboot*
+ .text._ZN13agent_process8*
+ .text._ZN13agent_process9*
  .text._ZN5alloc11collections5btree3fix178_$LT$impl$u20$alloc..collections..btree..node..NodeRef$LT$alloc..collections..btree..node..marker..Owned$C$K$C$V$C$alloc..collections..btree..node..marker..LeafOrInternal$GT$$GT$29fix_right_border_of_plentiful17h*
  .text._ZN5alloc11collections5btree3map25*
  .text._ZN5alloc11collections5btree6append178_$LT$impl$u20$alloc..collections..btree..node..NodeRef$LT$alloc..collections..btree..node..marker..Owned$C$K$C$V$C$alloc..collections..btree..node..marker..LeafOrInternal$GT$$GT$9bulk_push17h*
@@ -460,7 +460,7 @@ SECTIONS { .text.used : {
  .text.unlikely._ZN4core3str7pattern13simd_contains28_$u7b$$u7b$closure$u7d$$u7d$17h*
  .text.unlikely._ZN5alloc7raw_vec*
 )
-*/libapi_admin-*.rlib:*(
+*/libadmin_types-*.rlib:*(
  .text._ZN100_$LT$rustls_pki_types..pem..SliceIter$LT$T$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4next17h*
  .text._ZN16*
  .text._ZN45_$LT$$RF$T$u20$as$u20$core..fmt..LowerHex$GT$3fmt17h*
@@ -468,9 +468,9 @@ SECTIONS { .text.used : {
  .text._ZN4core3ptr48drop_in_place$LT$x509_parser..x509..X509Name$GT$17h*
  .text._ZN4core3ptr6*
  .text._ZN4core4iter8adapters7flatten26FlattenCompat$LT$I$C$U$GT$13iter_try_fold17h*
- .text._ZN9api_admin12certificates*
- .text._ZN9api_admin16restored_cluster1*
- .text._ZN9api_admin6logins14preview_prefix17h*
+ .text._ZN11admin_types12certificates*
+ .text._ZN11admin_types16restored_cluster1*
+ .text._ZN11admin_types6logins14preview_prefix17h*
  .text.unlikely._ZN5alloc7raw_vec20RawVecInner$LT$A$GT$*
 )
 */libapi_typed-*.rlib:*(
@@ -2319,7 +2319,7 @@ SECTIONS { .text.used : {
  .text._ZN4core3ptr11*
  .text._ZN5alloc4sync16Arc$LT$T$C$A$GT$9drop_slow17h*
 )
-*/libhostfile-*.rlib:*(
+*/libatomic_file-*.rlib:*(
  .text.*
 )
 */libhostfs-*.rlib:*(
@@ -2496,7 +2496,7 @@ SECTIONS { .text.used : {
 */libignore-*.rlib:*(
  .text._ZN3std4path*
 )
-*/libimage-*.rlib:*(
+*/libimage_store-*.rlib:*(
  .text._RNvXsZ_NtCslNYArtu3iFV_5alloc6stringNtB5_6StringNtNtCsgEmfK2I1SDS_4core3fmt5Write9write_str*
  .text._ZN102_$LT$tokio..runtime..blocking..task..BlockingTask$LT$T$GT$$u20$as$u20$core..future..future..Future$GT$4poll17h*
  .text._ZN103_$LT$*
@@ -2545,19 +2545,19 @@ SECTIONS { .text.used : {
  .text._ZN5alloc3vec*
  .text._ZN5alloc4sync16Arc$LT$T$C$A$GT$9d*
  .text._ZN5alloc5boxed*
- .text._ZN5image10ImageError2io17h*
- .text._ZN5image10ImageStore19register_self_image17h*
- .text._ZN5image10ImageStore4l*
- .text._ZN5image10ImageStore4open17h*
- .text._ZN5image10ImageStore7connect17h*
- .text._ZN5image10blob_store11maintenance46_$LT$impl$u20$image..blob_store..BlobStore$GT$*
- .text._ZN5image10blob_store9BlobStore4open17h*
- .text._ZN5image13content_store12ContentStore11modified_at17h*
- .text._ZN5image13content_store12ContentStore11records_dir17h*
- .text._ZN5image13content_store12ContentStore12read_records17h*
- .text._ZN5image13content_store12ContentStore4open17h*
- .text._ZN5image13content_store12ContentStore9lock_file17h*
- .text._ZN5image9reference5parse17h*
+ .text._ZN11image_store10ImageError2io17h*
+ .text._ZN11image_store10ImageStore19register_self_image17h*
+ .text._ZN11image_store10ImageStore4l*
+ .text._ZN11image_store10ImageStore4open17h*
+ .text._ZN11image_store10ImageStore7connect17h*
+ .text._ZN11image_store10blob_store11maintenance46_$LT$impl$u20$image..blob_store..BlobStore$GT$*
+ .text._ZN11image_store10blob_store9BlobStore4open17h*
+ .text._ZN11image_store13content_store12ContentStore11modified_at17h*
+ .text._ZN11image_store13content_store12ContentStore11records_dir17h*
+ .text._ZN11image_store13content_store12ContentStore12read_records17h*
+ .text._ZN11image_store13content_store12ContentStore4open17h*
+ .text._ZN11image_store13content_store12ContentStore9lock_file17h*
+ .text._ZN11image_store9reference5parse17h*
  .text._ZN5tokio4sync5mutex14Mutex$LT$T$GT$3new17h*
  .text._ZN5tokio7runtime4task3raw*
  .text._ZN5tokio7runtime4task4core17C*
@@ -2573,7 +2573,7 @@ SECTIONS { .text.used : {
  .text._ZN99_$LT$*
  .text.unlikely._ZN3std4sync9once_lock17OnceLock$LT$T$GT$10initialize17h*
 )
-*/libimages-*.rlib:*(
+*/libimage_commands-*.rlib:*(
  .text._ZN86_$LT$serde_json..value..ser..Serialize*
  .text._ZN89_$LT$*
 )
@@ -2946,7 +2946,7 @@ SECTIONS { .text.used : {
 */libnetlink_sys-*.rlib:*(
  .text._ZN*
 )
-*/libnetwork-*.rlib:*(
+*/libpod_network-*.rlib:*(
  .text._RNvMs5_NtNtCsjrHSEGnQ3l9_3std2io5errorNtB5_5Error4kind*
  .text._ZN100_$LT$netlink_packet_route..route..header..RouteProtocol$u20$as$u20$core..convert..From$LT$u8$GT$$GT$4from17h*
  .text._ZN102_$LT$*
@@ -2995,28 +2995,28 @@ SECTIONS { .text.used : {
  .text._ZN7hostnet5netns6run_in17h*
  .text._ZN7hostnet8NetError2of17h*
  .text._ZN7hostnet8nftables*
- .text._ZN7network10PodNetwork*
- .text._ZN7network10forwarding5*
- .text._ZN7network10forwarding6*
- .text._ZN7network11is_*
- .text._ZN7network13host_networks*
- .text._ZN7network13source_filter12SourceFilter3add28_$u7b$$u7b$closure$u7d$$u7d$17h*
- .text._ZN7network13source_filter12SourceFilter4*
- .text._ZN7network13source_filter12SourceFilter7replace28_$u7b$$u7b$closure$u7d$$u7d$17h*
- .text._ZN7network13source_filter7element17h*
- .text._ZN7network14*
- .text._ZN7network17enable_forwarding17h*
- .text._ZN7network3mac17h*
- .text._ZN7network5fence3key17h*
- .text._ZN7network5fence5*
- .text._ZN7network6routes*
- .text._ZN7network9link_name17h*
+ .text._ZN11pod_network10PodNetwork*
+ .text._ZN11pod_network10forwarding5*
+ .text._ZN11pod_network10forwarding6*
+ .text._ZN11pod_network11is_*
+ .text._ZN11pod_network13host_networks*
+ .text._ZN11pod_network13source_filter12SourceFilter3add28_$u7b$$u7b$closure$u7d$$u7d$17h*
+ .text._ZN11pod_network13source_filter12SourceFilter4*
+ .text._ZN11pod_network13source_filter12SourceFilter7replace28_$u7b$$u7b$closure$u7d$$u7d$17h*
+ .text._ZN11pod_network13source_filter7element17h*
+ .text._ZN11pod_network14*
+ .text._ZN11pod_network17enable_forwarding17h*
+ .text._ZN11pod_network3mac17h*
+ .text._ZN11pod_network5fence3key17h*
+ .text._ZN11pod_network5fence5*
+ .text._ZN11pod_network6routes*
+ .text._ZN11pod_network9link_name17h*
  .text._ZN80_$LT$serde_json..de..MapAccess$LT$R$GT$$u20$as$u20$serde_core..de..MapAccess$GT$1*
  .text._ZN81_$LT$tokio..task..coop..Coop$LT$F$GT$$u20$as$u20$core..future..future..Future$GT$4poll17h*
  .text._ZN86_$LT$*
  .text._ZN87_$LT$T$u20$as$u20$alloc..slice..$LT$impl$u20$$u5b$T$u5d$$GT$..to_vec_in..ConvertVec$GT$6to_vec17h*
  .text._ZN89_$LT$t*
- .text._ZN8hostfile9if_exists17h*
+ .text._ZN11atomic_file9if_exists17h*
  .text._ZN94_$LT$alloc..*
  .text._ZN96_$LT$*
  .text._ZN98_$LT$$RF$mut$u20$serde_json..de..Deserializer$LT$R$GT$$u20$as$u20$serde_core..de..Deserializer$GT$15deserialize_str17h*
@@ -3025,16 +3025,16 @@ SECTIONS { .text.used : {
  .text._ZN9cidr_core*
  .text._ZN9rtnetlink*
 )
-*/libnetwork_core-*.rlib:*(
+*/libpod_network_core-*.rlib:*(
  .text._ZN106_$LT$core..iter..adapters..GenericShunt$LT$I$C$R$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4next17h*
  .text._ZN115_$LT$core..iter..adapters..filter_map..FilterMap$LT$I$C$F$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4next17h*
- .text._ZN12network_core13host_networks13find_overlaps17h*
- .text._ZN12network_core4ipam12node_address17h*
- .text._ZN12network_core4ipam13HostLocalIpam8allocate17h*
- .text._ZN12network_core5peers8PeerPlan10add_family17h*
- .text._ZN12network_core6probes*
- .text._ZN12network_core6routes14allowed_routes17h*
- .text._ZN12network_core8firewall11pod_traffic17h*
+ .text._ZN16pod_network_core13host_networks13find_overlaps17h*
+ .text._ZN16pod_network_core4ipam12node_address17h*
+ .text._ZN16pod_network_core4ipam13HostLocalIpam8allocate17h*
+ .text._ZN16pod_network_core5peers8PeerPlan10add_family17h*
+ .text._ZN16pod_network_core6probes*
+ .text._ZN16pod_network_core6routes14allowed_routes17h*
+ .text._ZN16pod_network_core8firewall11pod_traffic17h*
  .text._ZN4core3ptr30*
  .text._ZN4core4iter*
  .text._ZN5alloc11collections5btree3map*
@@ -3357,7 +3357,7 @@ SECTIONS { .text.used : {
  .text._ZN88_$LT$tokio..*
  .text._ZN89_$LT$s*
  .text._ZN89_$LT$t*
- .text._ZN8hostfile9if_exists17h*
+ .text._ZN11atomic_file9if_exists17h*
  .text._ZN8hosthttp10connection*
  .text._ZN8tempfile*
  .text._ZN91_$LT$hyper..proto..h*
@@ -4292,7 +4292,7 @@ SECTIONS { .text.used : {
  .text._ZN76_$LT$std..*
  .text._ZN77_$LT$*
  .text._ZN79_$LT$t*
- .text._ZN7network10PodNetwork*
+ .text._ZN11pod_network10PodNetwork*
  .text._ZN7runtime4shim6bundle5write17h*
  .text._ZN7runtime4shim8dispatch17h*
  .text._ZN7runtime4shim8syscalls11close_range17h*
@@ -4320,7 +4320,7 @@ SECTIONS { .text.used : {
  .text._ZN87_$LT$t*
  .text._ZN88_$LT$tokio..*
  .text._ZN89_$LT$s*
- .text._ZN8hostfile9if_exists17h*
+ .text._ZN11atomic_file9if_exists17h*
  .text._ZN90_$LT$core..str..iter..Split$LT$P$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4next17h*
  .text._ZN92_$LT$*
  .text._ZN94_$LT$*
@@ -4663,7 +4663,7 @@ SECTIONS { .text.used : {
  .text._ZN5alloc4sync16Arc$LT$T$C$A$GT$9drop_slow17h*
  .text.unlikely._ZN5alloc7raw_vec*
 )
-*/libserver-*.rlib:*(
+*/libserver_process-*.rlib:*(
  .text._RNvNtCslNYArtu3iFV_5alloc*
  .text._RNvXs*
  .text._ZN100_$LT$futures_util..future..join..Join$LT$Fut1$C$Fut2$GT$$u20$as$u20$core..future..future..Future$GT$4poll17h*
@@ -4817,32 +4817,32 @@ SECTIONS { .text.used : {
  .text._ZN6client5typed43_$LT$impl$u20$client..transport..Client$GT$7get_opt28_$u7b$$u7b$closure$u7d$$u7d$17h*
  .text._ZN6client8informer*
  .text._ZN6client9transport6Client10in_process*
- .text._ZN6server10ServerArgs1*
- .text._ZN6server10run_server28_$u7b$$u7b$closure$u7d$$u7d$*
- .text._ZN6server10start_node17h*
- .text._ZN6server11StopSignals*
- .text._ZN6server11auto_reboot6record17h*
- .text._ZN6server11join_target17h*
- .text._ZN6server12*
- .text._ZN6server13*
- .text._ZN6server14backup_metrics1*
- .text._ZN6server14peer_discovery13PeerDiscovery3run28_$u7b$$u7b$closure$u7d$$u7d$17h*
- .text._ZN6server14server_address6update17h*
- .text._ZN6server15backup_commands14BackupCommands6runner17h*
- .text._ZN6server15backup_commands14BackupCommands6source17h*
- .text._ZN6server15backup_commands8scope_of17h*
- .text._ZN6server15backup_commands9SecretKey*
- .text._ZN6server15leader_election1*
- .text._ZN6server17leader_components1*
- .text._ZN6server17scheduled_backups16ScheduledBackups15follow_settings28_$u7b$$u7b$closure$u7d$$u7d$17h*
- .text._ZN6server17scheduled_backups16ScheduledBackups3run28_$u7b$$u7b$closure$u7d$$u7d$17h*
- .text._ZN6server17scheduled_backups19ScheduledBackupArgs8commands17h*
- .text._ZN6server3run17h*
- .text._ZN6server4oidc8OidcArgs7issuers17h*
- .text._ZN6server5audit9AuditArgs7options17h*
- .text._ZN6server8own_node1*
- .text._ZN6server8own_node7OwnNode*
- .text._ZN6server9informers16shared_informers17h*
+ .text._ZN14server_process10ServerArgs1*
+ .text._ZN14server_process10run_server28_$u7b$$u7b$closure$u7d$$u7d$*
+ .text._ZN14server_process10start_node17h*
+ .text._ZN14server_process11StopSignals*
+ .text._ZN14server_process11auto_reboot6record17h*
+ .text._ZN14server_process11join_target17h*
+ .text._ZN14server_process12*
+ .text._ZN14server_process13*
+ .text._ZN14server_process14backup_metrics1*
+ .text._ZN14server_process14peer_discovery13PeerDiscovery3run28_$u7b$$u7b$closure$u7d$$u7d$17h*
+ .text._ZN14server_process14server_address6update17h*
+ .text._ZN14server_process15backup_commands14BackupCommands6runner17h*
+ .text._ZN14server_process15backup_commands14BackupCommands6source17h*
+ .text._ZN14server_process15backup_commands8scope_of17h*
+ .text._ZN14server_process15backup_commands9SecretKey*
+ .text._ZN14server_process15leader_election1*
+ .text._ZN14server_process17leader_components1*
+ .text._ZN14server_process17scheduled_backups16ScheduledBackups15follow_settings28_$u7b$$u7b$closure$u7d$$u7d$17h*
+ .text._ZN14server_process17scheduled_backups16ScheduledBackups3run28_$u7b$$u7b$closure$u7d$$u7d$17h*
+ .text._ZN14server_process17scheduled_backups19ScheduledBackupArgs8commands17h*
+ .text._ZN14server_process3run17h*
+ .text._ZN14server_process4oidc8OidcArgs7issuers17h*
+ .text._ZN14server_process5audit9AuditArgs7options17h*
+ .text._ZN14server_process8own_node1*
+ .text._ZN14server_process8own_node7OwnNode*
+ .text._ZN14server_process9informers16shared_informers17h*
  .text._ZN70_$LT$a*
  .text._ZN71_$LT$server..audit..AuditArgs$u20$as$u20$clap_builder..derive..Args$GT$12augment_args17h*
  .text._ZN72_$LT$core..pin..Pin$LT$P$GT$$u20$as$u20$core..future..future..Future$GT$4poll17h*
@@ -4879,7 +4879,7 @@ SECTIONS { .text.used : {
  .text._ZN98_$LT$alloc..collections..btree..map..BTreeMap$LT$K$C$V$C$A$GT$$u20$as$u20$core..cmp..PartialEq$GT$2eq17h*
  .text._ZN98_$LT$prometheus_client..metrics..family..Family$LT$S$C$M$GT$$u20$as$u20$core..default..Default$GT$7default17h*
  .text._ZN99_$LT$*
- .text._ZN9api_admin1_8*
+ .text._ZN11admin_types1_8*
  .text._ZN9apiserver12server_state11ServerState12with_cluster17h*
  .text._ZN9apiserver13response_body10ServerBody14guarded_stream17h*
  .text._ZN9apiserver14*
@@ -4888,14 +4888,14 @@ SECTIONS { .text.used : {
  .text._ZN9hashbrown3raw21RawTable$LT$T$C$A$GT$5clear17h*
  .text.unlikely._ZN3std4sync9once_lock17OnceLock$LT$T$GT$10initialize17h*
 )
-*/libserving-*.rlib:*(
+*/libsecure_serving-*.rlib:*(
  .text._ZN4core3ptr109drop_in_place$LT$alloc..vec..Vec$LT$http..header..map..Bucket$LT$http..header..value..HeaderValue$GT$$GT$$GT$17h*
  .text._ZN4http6header3map15hash_elem_using17h*
  .text._ZN4http6header3map18HeaderMap$LT$T$GT$1*
  .text._ZN5alloc4sync1*
  .text._ZN5bytes5bytes1*
- .text._ZN7serving4auth14DelegatingAuth3new17h*
- .text._ZN7serving8listener7respond17h*
+ .text._ZN14secure_serving4auth14DelegatingAuth3new17h*
+ .text._ZN14secure_serving8listener7respond17h*
 )
 */libsha2-*.rlib:*(
  .text._ZN4sha26sha25611compress25617h*
@@ -5682,10 +5682,10 @@ SECTIONS { .text.used : {
  .text._ZN6anyhow7context*
  .text._ZN9*
 )
-*/libagent-*.rlib:*(
+*/libagent_process-*.rlib:*(
  .text._ZN12futures_util6future6future9FutureExt5boxed17h*
  .text._ZN4core5slice4sort6shared9smallsort11insert_tail17h*
- .text._ZN5agent3run*
+ .text._ZN13agent_process3run*
  .text._ZN5alloc11collections5btree3map5entry28VacantEntry$LT$K$C$V$C$A$GT$12insert_entry17h*
  .text._ZN5alloc11collections5btree4node115NodeRef$LT$alloc..collections..btree..node..marker..Mut$C$K$C$V$C$alloc..collections..btree..node..marker..Leaf$GT$16push_with_handle17h*
  .text._ZN5alloc11collections5btree4node210Handle$LT$alloc..collections..btree..node..NodeRef$LT$alloc..collections..btree..node..marker..Mut$C$K$C$V$C$alloc..collections..btree..node..marker..Leaf$GT$$C$alloc..collections..btree..node..marker..Edge$GT$*
@@ -5871,8 +5871,8 @@ SECTIONS { .text.used : {
  .text._ZN84_$LT$api..schema..structural..validate..SchemaPath$u20$as$u20$core..fmt..Display$GT$3fmt17h*
  .text.unlikely._ZN3std4sync9once_lock17OnceLock$LT$T$GT$10initialize17h*
 )
-*/libapi_admin-*.rlib:*(
- .text._ZN9api_admin15bootstrap_token5parse17h*
+*/libadmin_types-*.rlib:*(
+ .text._ZN11admin_types15bootstrap_token5parse17h*
 )
 */libapi_typed-*.rlib:*(
  .text._RNvXs*
@@ -6258,7 +6258,7 @@ SECTIONS { .text.used : {
  .text._ZN5alloc3vec*
  .text._ZN5alloc5boxed16Box$LT$T$C$A$GT$13new_uninit_in17h*
  .text._ZN5alloc7raw_vec19RawVec$LT$T$C$A$GT$8grow_one17h*
- .text._ZN5image6unpack11unpack_onto17h*
+ .text._ZN11image_store6unpack11unpack_onto17h*
  .text._ZN5tokio2io5split*
  .text._ZN5tokio4*
  .text._ZN61_$LT$*
@@ -7243,7 +7243,7 @@ SECTIONS { .text.used : {
  .text._ZN4idna24domain_to_ascii_from_cow17h*
  .text._ZN4idna5uts465Uts4617*
 )
-*/libimage-*.rlib:*(
+*/libimage_store-*.rlib:*(
  .text._RNv*
  .text._ZN10*
  .text._ZN11*
@@ -7289,36 +7289,36 @@ SECTIONS { .text.used : {
  .text._ZN5alloc5slice29_$LT$impl$u20$$u5b$T$u5d$$GT$6concat17h*
  .text._ZN5alloc7raw_vec19RawVec$LT$T$C$A$GT$8grow_one17h*
  .text._ZN5bytes5bytes1*
- .text._ZN5image10ImageStore10*
- .text._ZN5image10ImageStore12find_or_pack*
- .text._ZN5image10ImageStore14pack_on_demand28_$u7b$$u7b$closure$u7d$$u7d$17h*
- .text._ZN5image10ImageStore4*
- .text._ZN5image10ImageStore8register17h*
- .text._ZN5image10ImageStore9mark_used17h*
- .text._ZN5image10blob_store*
- .text._ZN5image10disk_space*
- .text._ZN5image10re*
- .text._ZN5image11*
- .text._ZN5image12lower_layers11is_whiteout17h*
- .text._ZN5image12remote_image*
- .text._ZN5image13content_store12ContentStore11layer_names17h*
- .text._ZN5image13content_store12ContentStore12*
- .text._ZN5image13content_store12ContentStore13download_path17h*
- .text._ZN5image13content_store12ContentStore14try_lock_layer17h*
- .text._ZN5image13content_store12ContentStore16write_atomically17h*
- .text._ZN5image13content_store12ContentStore17check_layer_count17h*
- .text._ZN5image13content_store12ContentStore5lease17h*
- .text._ZN5image13content_store12ContentStore8*
- .text._ZN5image13content_store12ContentStore9*
- .text._ZN5image13remote_client12RemoteClient*
- .text._ZN5image14cluster_client*
- .text._ZN5image1_75_$LT$impl$u20$serde_core..ser..Serialize$u20$for$u20$image..ImageRecord$GT$9serialize17h*
- .text._ZN5image6*
- .text._ZN5image7archive12image_record17h*
- .text._ZN5image8blob_api*
- .text._ZN5image8download*
- .text._ZN5image8manifest1*
- .text._ZN5image9*
+ .text._ZN11image_store10ImageStore10*
+ .text._ZN11image_store10ImageStore12find_or_pack*
+ .text._ZN11image_store10ImageStore14pack_on_demand28_$u7b$$u7b$closure$u7d$$u7d$17h*
+ .text._ZN11image_store10ImageStore4*
+ .text._ZN11image_store10ImageStore8register17h*
+ .text._ZN11image_store10ImageStore9mark_used17h*
+ .text._ZN11image_store10blob_store*
+ .text._ZN11image_store10disk_space*
+ .text._ZN11image_store10re*
+ .text._ZN11image_store11*
+ .text._ZN11image_store12lower_layers11is_whiteout17h*
+ .text._ZN11image_store12remote_image*
+ .text._ZN11image_store13content_store12ContentStore11layer_names17h*
+ .text._ZN11image_store13content_store12ContentStore12*
+ .text._ZN11image_store13content_store12ContentStore13download_path17h*
+ .text._ZN11image_store13content_store12ContentStore14try_lock_layer17h*
+ .text._ZN11image_store13content_store12ContentStore16write_atomically17h*
+ .text._ZN11image_store13content_store12ContentStore17check_layer_count17h*
+ .text._ZN11image_store13content_store12ContentStore5lease17h*
+ .text._ZN11image_store13content_store12ContentStore8*
+ .text._ZN11image_store13content_store12ContentStore9*
+ .text._ZN11image_store13remote_client12RemoteClient*
+ .text._ZN11image_store14cluster_client*
+ .text._ZN11image_store1_75_$LT$impl$u20$serde_core..ser..Serialize$u20$for$u20$image..ImageRecord$GT$9serialize17h*
+ .text._ZN11image_store6*
+ .text._ZN11image_store7archive12image_record17h*
+ .text._ZN11image_store8blob_api*
+ .text._ZN11image_store8download*
+ .text._ZN11image_store8manifest1*
+ .text._ZN11image_store9*
  .text._ZN5tokio4*
  .text._ZN5tokio7runtime4task4list19OwnedTasks$LT$S$GT$4bind17h*
  .text._ZN5tokio7runtime7context10runtime_mt12exit_runtime17h*
@@ -7599,7 +7599,7 @@ SECTIONS { .text.used : {
 */libnetlink_packet_route-*.rlib:*(
  .text._ZN44_$LT$$RF$T$u20$as$u20$core..fmt..Display$GT$3fmt17h*
 )
-*/libnetwork-*.rlib:*(
+*/libpod_network-*.rlib:*(
  .text._ZN10serde_core3ser10Serializer11collect_map17h*
  .text._ZN10serde_core3ser5impls7*
  .text._ZN10serde_json2de12ParserNumber5visit17h*
@@ -7613,19 +7613,19 @@ SECTIONS { .text.used : {
  .text._ZN5alloc11collections5btree4node208Handle$LT$alloc..collections..btree..node..NodeRef$LT$alloc..collections..btree..node..marker..Mut$C$K$C$V$C$alloc..collections..btree..node..marker..Leaf$GT$$C$alloc..collections..btree..node..marker..KV$GT$*
  .text._ZN5alloc11collections5btree4node210Handle$LT$alloc..collections..btree..node..NodeRef$LT$alloc..collections..btree..node..marker..Mut$C$K$C$V$C$alloc..collections..btree..node..marker..Leaf$GT$$C$alloc..collections..btree..node..marker..Edge$GT$*
  .text._ZN5alloc11collections5btree6*
- .text._ZN7network10docker_dns8redirect17h*
- .text._ZN7network10forwarding1_84_$LT$impl$u20$serde_core..ser..Serialize$u20$for$u20$network..forwarding..Record$GT$9serialize17h*
- .text._ZN7network10forwarding3set17h*
- .text._ZN7network10forwarding7devices17h*
- .text._ZN7network13source_filter12SourceFilter6delete28_$u7b$$u7b$closure$u7d$$u7d$17h*
+ .text._ZN11pod_network10docker_dns8redirect17h*
+ .text._ZN11pod_network10forwarding1_84_$LT$impl$u20$serde_core..ser..Serialize$u20$for$u20$network..forwarding..Record$GT$9serialize17h*
+ .text._ZN11pod_network10forwarding3set17h*
+ .text._ZN11pod_network10forwarding7devices17h*
+ .text._ZN11pod_network13source_filter12SourceFilter6delete28_$u7b$$u7b$closure$u7d$$u7d$17h*
  .text._ZN80_$LT$*
  .text._ZN81_$LT$s*
  .text._ZN98_$LT$$RF$mut$u20$serde_json..de..Deserializer$LT$R$GT$$u20$as$u20$serde_core..de..Deserializer$GT$15deserialize_u3217h*
  .text._ZN98_$LT$$RF$mut$u20$serde_json..de..Deserializer$LT$R$GT$$u20$as$u20$serde_core..de..Deserializer$GT$16deserialize_bool17h*
 )
-*/libnetwork_core-*.rlib:*(
+*/libpod_network_core-*.rlib:*(
  .text._ZN102_$LT$core..iter..adapters..map..Map$LT$I$C$F$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4next17h*
- .text._ZN12network_core4ipam13HostLocalIpam*
+ .text._ZN16pod_network_core4ipam13HostLocalIpam*
  .text._ZN4core5slice4sort6shared9smallsort11insert_tail17h*
  .text._ZN5alloc11collections5btree6remove259_$LT$impl$u20$alloc..collections..btree..node..Handle$LT$alloc..collections..btree..node..NodeRef$LT$alloc..collections..btree..node..marker..Mut$C$K$C$V$C$alloc..collections..btree..node..marker..Leaf$GT$$C$alloc..collections..btree..node..marker..KV$GT$$GT$14remove_leaf_kv17h*
 )
@@ -8681,7 +8681,7 @@ SECTIONS { .text.used : {
 */libserde_saphyr-*.rlib:*(
  .text._ZN5alloc2rc15Rc$LT$T$C$A$GT$9drop_slow17h*
 )
-*/libserver-*.rlib:*(
+*/libserver_process-*.rlib:*(
  .text._ZN109_$LT$*
  .text._ZN12futures_util6stream17futures_unordered*
  .text._ZN137_$LT$futures_util..stream..futures_*

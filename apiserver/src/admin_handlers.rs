@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_admin::logins::{self as login_api, Login, LoginRequest, LoginResponse, RenewalRequest};
-use api_admin::{
+use admin_types::logins::{self as login_api, Login, LoginRequest, LoginResponse, RenewalRequest};
+use admin_types::{
     BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest, MemberInfo,
     RotateKeyRequest,
 };
@@ -34,7 +34,7 @@ use crate::planned_writes::commit_until_done;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
 
-pub(crate) use api_admin::CA;
+pub(crate) use admin_types::CA;
 
 /// Lifetime of node certificates. Agents renew them daily, and also after they have expired.
 const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -53,8 +53,8 @@ impl ServerState {
         request: &ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
-        if request.info.path == api_admin::BACKUP && request.info.method == Method::POST {
-            let body = if request.info.param(api_admin::backup_command::ARGUMENT).is_some() {
+        if request.info.path == admin_types::BACKUP && request.info.method == Method::POST {
+            let body = if request.info.param(admin_types::backup_command::ARGUMENT).is_some() {
                 Box::pin(self.run_backup_command(request, caller)).await
             } else {
                 self.backup(request).await
@@ -114,19 +114,19 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
         let path = request.info.path.trim_end_matches('/');
-        let member_path = path.strip_prefix(api_admin::MEMBERS).map(|rest| rest.trim_start_matches('/'));
+        let member_path = path.strip_prefix(admin_types::MEMBERS).map(|rest| rest.trim_start_matches('/'));
         match (&request.info.method, path, member_path) {
-            (&Method::GET, api_admin::CA, _) => {
+            (&Method::GET, admin_types::CA, _) => {
                 Ok(with_date(CoreResponse::text(StatusCode::OK, self.ca.ca_pem())))
             }
-            (&Method::POST, api_admin::JOIN_NODE, _) => {
+            (&Method::POST, admin_types::JOIN_NODE, _) => {
                 self.check_node_version(protocol_of(request))?;
                 self.join_node(&parse_body(request)?, caller).await
             }
-            (&Method::POST, api_admin::JOIN_SERVER, _) => {
+            (&Method::POST, admin_types::JOIN_SERVER, _) => {
                 self.join_server(parse_body(request)?, protocol_of(request), caller).await
             }
-            (&Method::POST, api_admin::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
+            (&Method::POST, admin_types::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
             // An administrator could otherwise get a certificate for the login of a colleague, and outlast a revocation.
             (_, login_api::CREATE | login_api::RENEW, _) if impersonation::is_requested(&request.headers) => {
                 Err(errors::bad_request(
@@ -138,25 +138,25 @@ impl ServerState {
             }
             (&Method::POST, login_api::RENEW, _) => self.renew_login(&parse_body(request)?, &caller.user),
             (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.relay.status())),
-            (&Method::POST, api_admin::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
+            (&Method::POST, admin_types::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
             (&Method::GET, _, Some("")) => Ok(json_response(
                 &self.store.members().await.into_iter().map(to_member_info).collect::<Vec<_>>(),
             )),
             (method, _, Some(rest)) if !rest.is_empty() => self.change_member(method, rest).await,
-            (method, path, _) if path.starts_with(api_admin::KEYRING) => {
-                self.keyring(method, path[api_admin::KEYRING.len()..].trim_start_matches('/'), request).await
+            (method, path, _) if path.starts_with(admin_types::KEYRING) => {
+                self.keyring(method, path[admin_types::KEYRING.len()..].trim_start_matches('/'), request).await
             }
             (
                 _,
-                api_admin::CA
-                | api_admin::JOIN_NODE
-                | api_admin::JOIN_SERVER
-                | api_admin::CERTIFICATE
+                admin_types::CA
+                | admin_types::JOIN_NODE
+                | admin_types::JOIN_SERVER
+                | admin_types::CERTIFICATE
                 | login_api::CREATE
                 | login_api::RENEW
-                | api_admin::ROTATE_WIREGUARD_KEYS
+                | admin_types::ROTATE_WIREGUARD_KEYS
                 | overlay::status::PATH
-                | api_admin::BACKUP,
+                | admin_types::BACKUP,
                 _,
             )
             | (_, _, Some(_)) => Err(api::status::Status::method_not_allowed_here().into()),

@@ -1,7 +1,7 @@
-//! Passes the requests of [`api_admin::backup_command`] to the part of the server that starts processes.
+//! Passes the requests of [`admin_types::backup_command`] to the part of the server that starts processes.
 
-use api_admin::backup_command::{ARGUMENT, SECRET};
-use api_admin::leader_records::NAMESPACE;
+use admin_types::backup_command::{ARGUMENT, SECRET};
+use admin_types::leader_records::NAMESPACE;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::{ClusterState, ParsedRequest, storage_keys};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::status::Status;
-use api_admin::RotateKeyRequest;
-use api_admin::keys::KeyReport;
+use admin_types::RotateKeyRequest;
+use admin_types::keys::KeyReport;
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::keyring::{KeyId as _, KeyUsers, Keyring};

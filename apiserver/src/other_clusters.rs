@@ -1,7 +1,7 @@
 //! Refuses the nodes and servers of another cluster with the same CA: the original of this one, or a copy (ADR 072).
 
-use api_admin::certificates::cluster_of;
-use api_admin::restored_cluster::{OTHER_CLUSTER, TAKE_OVER};
+use admin_types::certificates::cluster_of;
+use admin_types::restored_cluster::{OTHER_CLUSTER, TAKE_OVER};
 use apiserver_core::Response as CoreResponse;
 use apiserver_core::restored_cluster::{Origin, takes_over};
 use http::{Response, StatusCode};
@@ -29,9 +29,9 @@ pub(crate) fn answer(state: &ServerState, origin: Origin, path: &str) -> Option<
     let message = match (origin, state.ca.restored()) {
         (Origin::Own, _) => return None,
         (Origin::EarlierNode, Some(cluster)) if takes_over(&state.store.snapshot(), cluster) => match path {
-            api_admin::CERTIFICATE => return None,
+            admin_types::CERTIFICATE => return None,
             // Agents of all releases renew their certificate when this text differs from the one that they have.
-            api_admin::CA => {
+            admin_types::CA => {
                 return Some(CoreResponse::text(StatusCode::OK, state.ca.ca_pem() + "\n").into_http());
             }
             _ => "this server's restored cluster takes the node over when it has renewed its certificate"
@@ -52,7 +52,7 @@ pub(crate) fn answer(state: &ServerState, origin: Origin, path: &str) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use api_admin::restored_cluster::{RestoreMode, RestoredCluster, server_name};
+    use admin_types::restored_cluster::{RestoreMode, RestoredCluster, server_name};
     use rustls::pki_types::ServerName;
     use rustls::server::ParsedCertificate;
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use api_admin::restored_cluster::server_name;
+use admin_types::restored_cluster::server_name;
 use apiserver_core::User;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_admin::certificates::id;
-use api_admin::restored_cluster::RestoredCluster;
+use admin_types::certificates::id;
+use admin_types::restored_cluster::RestoredCluster;
 use apiserver_core::jwt::{JwtError, SigningKey};
 use apiserver_core::keyring::{CaKey, Keyring, TokenKey};
 use arc_swap::ArcSwap;

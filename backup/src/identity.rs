@@ -3,7 +3,7 @@
 //! Each restore of the store adds [`REVISION_BUMP`] to its revision, so the revision tells whether a cluster was restored.
 
 use anyhow::{Context as _, Result};
-use api_admin::restored_cluster::id_config_map;
+use admin_types::restored_cluster::id_config_map;
 use api_typed::object::Object as _;
 use backup_core::manifest::ClusterId;
 use client::params::ListParams;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
-use api_admin::restored_cluster::NOT_REPORTED;
+use admin_types::restored_cluster::NOT_REPORTED;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;

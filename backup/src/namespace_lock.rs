@@ -1,7 +1,7 @@
 //! Sets and removes the annotation by which the API server locks a namespace that is being restored.
 
 use anyhow::{Context as _, Result, ensure};
-use api_admin::restore::{RESTORING, RestoreLock};
+use admin_types::restore::{RESTORING, RestoreLock};
 use api_typed::backup::DATA_REPLACED;
 use api_typed::object::{Object as _, TypedObject};
 use jiff::Timestamp;

@@ -11,7 +11,7 @@ mod claims;
 mod objects;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use api_admin::restore::RestoreLock;
+use admin_types::restore::RestoreLock;
 use backup_core::data_request::Selection;
 use backup_core::image;
 use backup_core::namespace::{StoredObject, app, creation_order};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::json::fields::{items, text};
-use api_admin::restore::RestoreLock;
+use admin_types::restore::RestoreLock;
 use api_typed::app::{App, Phase, has_completed};
 use api_typed::backup::{DATA_REPLACED, RESTORE_NUMBERS, restore_numbers};
 use api_typed::local_volume::node_of;

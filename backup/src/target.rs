@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, ensure};
-use images::RECOVERY_FILE_TITLE;
+use image_commands::RECOVERY_FILE_TITLE;
 
 use crate::storage::{Credentials, Location};
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::time::human_duration;
-use api_admin::restore::RestoreLock;
+use admin_types::restore::RestoreLock;
 use api_typed::local_volume::{has_full_allocation, node_of};
 use api_typed::object::Object as _;
 use api_typed::replicated_volume::Replicated;

@@ -144,7 +144,7 @@ fn write(name: &str, layer: &[u8], config: &Value, archive: &Path) -> Result<()>
 /// # Errors
 /// If the archive is invalid.
 pub fn load(archive: &Path, data_dir: &Path, nodes: usize) -> Result<()> {
-    use image::{ImageStore, ImageStoreConfig};
+    use image_store::{ImageStore, ImageStoreConfig};
     for number in 1..=nodes {
         let store = ImageStore::open(ImageStoreConfig {
             content_dir: data_dir.join("images"),

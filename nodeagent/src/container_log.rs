@@ -55,7 +55,7 @@ fn find_tail_start(log_files: &[PathBuf], lines: u64) -> io::Result<(usize, u64)
         let mut window: u64 = 64 * 1024;
         loop {
             // The file is missing if the log was rotated and nothing was written since.
-            let (start, end) = hostfile::if_exists(read_tail(file, window))?.unwrap_or_default();
+            let (start, end) = atomic_file::if_exists(read_tail(file, window))?.unwrap_or_default();
             if let Some(at) = logs::tail_start(&end, wanted) {
                 return Ok((index, start + at as u64));
             }

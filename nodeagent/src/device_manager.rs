@@ -14,7 +14,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use cri::SandboxStatus;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use nodeagent_core::devices::{
     self, Allocation, Candidates, DeviceCount, NodeFile, NotEnoughDevices, PodDevices,
@@ -277,5 +277,5 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 fn write_json(path: &Path, content: &impl Serialize) -> io::Result<()> {
-    hostfile::write(path, &serde_json::to_vec(content)?, Access::Umask, Durability::Unsynced)
+    atomic_file::write(path, &serde_json::to_vec(content)?, Access::Umask, Durability::Unsynced)
 }

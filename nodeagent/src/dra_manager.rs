@@ -11,7 +11,7 @@ use std::{fs, io};
 
 use api_typed::object::Object as _;
 use client::{Client, ClientError};
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use nodeagent_core::dra::claim_table::{ClaimRecord, ClaimTable};
@@ -181,12 +181,12 @@ impl DraManager {
     }
 
     fn write(&self, table: &ClaimTable) -> io::Result<()> {
-        hostfile::write(&self.file, &serde_json::to_vec(table)?, Access::Owner, Durability::Synced)
+        atomic_file::write(&self.file, &serde_json::to_vec(table)?, Access::Owner, Durability::Synced)
     }
 }
 
 /// Reads a JSON file. Returns an empty value if the file does not exist.
 fn read_json<T: DeserializeOwned + Default>(file: &Path) -> io::Result<T> {
-    let Some(content) = hostfile::if_exists(fs::read(file))? else { return Ok(T::default()) };
+    let Some(content) = atomic_file::if_exists(fs::read(file))? else { return Ok(T::default()) };
     Ok(serde_json::from_slice(&content)?)
 }

@@ -14,7 +14,7 @@ use api_typed::object::Object as _;
 use api_typed::observation::ContainerRun;
 use api_typed::pod::container_statuses;
 use api_typed::pod_failure::exits;
-use hostfile::{Access, Durability, if_exists, ignore_not_found};
+use atomic_file::{Access, Durability, if_exists, ignore_not_found};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -59,7 +59,7 @@ impl PodLogs {
         let dir = self.archive_dir(pod);
         create_dir(&dir)?;
         let json = serde_json::to_vec(&metadata)?;
-        hostfile::write(&dir.join(METADATA), &json, Access::Owner, Durability::Unsynced)
+        atomic_file::write(&dir.join(METADATA), &json, Access::Owner, Durability::Unsynced)
     }
 
     /// Saves the last labels of a pod, and as their log the errors of containers that could not start.
@@ -238,7 +238,7 @@ fn start_error(status: &ContainerStatus) -> Option<&str> {
 /// Returns the regular files of a directory that are logs and not empty.
 fn log_files(dir: &Path) -> io::Result<Vec<LogFile>> {
     let mut files = Vec::new();
-    for entry in hostfile::entries(dir)? {
+    for entry in atomic_file::entries(dir)? {
         let path = entry.path();
         let Some(Ok(run)) = file_name(&path).split_once(".log").map(|(run, _)| run.parse::<u32>()) else {
             continue;
@@ -252,7 +252,7 @@ fn log_files(dir: &Path) -> io::Result<Vec<LogFile>> {
 
 /// Returns the directories in a directory, without links to them.
 fn subdirs(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = hostfile::entries(dir)?.into_iter();
+    let entries = atomic_file::entries(dir)?.into_iter();
     Ok(entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()).collect())
 }
 

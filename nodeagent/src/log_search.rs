@@ -10,7 +10,7 @@ use std::sync::Arc;
 use api::selector::LabelSelector;
 use api_typed::log_search::{ALL_PODS, Line, NodeSearch, Query, Record};
 use api_typed::object::Object as _;
-use hostfile::if_exists;
+use atomic_file::if_exists;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::logs;

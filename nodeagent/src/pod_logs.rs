@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use api_typed::object::Object as _;
 use cri::ContainerId;
-use hostfile::ignore_not_found;
+use atomic_file::ignore_not_found;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 

@@ -18,7 +18,7 @@ use hyper::server::conn::http1;
 use nodeagent_core::pod;
 use nodeagent_core::stats::{ContainerRef, ContainerRefs};
 use serde_json::json;
-use serving::{TEXT, respond};
+use secure_serving::{TEXT, respond};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::config::VAR_LOG;

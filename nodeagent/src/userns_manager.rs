@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::Path;
 
 use cri::IdMapping;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use k8s_openapi::api::core::v1::Pod;
 use nix::fcntl::{Flock, FlockArg};
 use nodeagent_core::pod;
@@ -86,7 +86,7 @@ fn assign(claims: &Path, pod_dir: &Path, first_candidate: u32) -> io::Result<u32
             fs::remove_file(&link)?;
         }
         fs::create_dir_all(pod_dir)?;
-        hostfile::write(&file, range.to_string().as_bytes(), Access::Umask, Durability::Unsynced)?;
+        atomic_file::write(&file, range.to_string().as_bytes(), Access::Umask, Durability::Unsynced)?;
         symlink(&file, link)?;
         return Ok(range);
     }
@@ -120,7 +120,7 @@ fn read_range(file: &Path) -> Option<u32> {
 fn lock(claims: &Path) -> io::Result<Flock<File>> {
     loop {
         fs::create_dir_all(claims)?;
-        let Some(dir) = hostfile::if_exists(File::open(claims))? else { continue };
+        let Some(dir) = atomic_file::if_exists(File::open(claims))? else { continue };
         let lock = Flock::lock(dir, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
         // `release` may have removed the directory in the meantime.
         let inode = lock.metadata()?.ino();

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 
 use api_typed::local_volume;
 use api_typed::object::ObjectKey;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use nodeagent_core::replication::assignments::Assignments;
 use nodeagent_core::volume::auto_expand::FullnessWatch;
 use nodeagent_core::volume::mount_table::MountTable;
@@ -260,7 +260,7 @@ impl VolumeManager {
         drop(state);
         // No sync is needed: no mount outlasts a power failure.
         let path = self.config.data_dir.join(TABLE_FILE);
-        hostfile::write(&path, &content, Access::Umask, Durability::Unsynced)
+        atomic_file::write(&path, &content, Access::Umask, Durability::Unsynced)
     }
 
     /// Waits until no other operation works on a volume.

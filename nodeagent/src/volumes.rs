@@ -28,7 +28,7 @@ use std::time::Instant;
 use api_typed::object::Object as _;
 use cri::IdMapping;
 use futures::future::BoxFuture;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nodeagent_core::lifecycle::{MountVolumesError, ReleaseVolumesError};
 use nodeagent_core::pod;
@@ -251,12 +251,12 @@ fn record_volumes(pod_dir: &Path, volumes: &[Volume]) -> io::Result<()> {
     }
 
     fs::create_dir_all(pod_dir.join("volumes"))?;
-    hostfile::write(&path, &serde_json::to_vec(volumes)?, Access::Umask, Durability::Unsynced)
+    atomic_file::write(&path, &serde_json::to_vec(volumes)?, Access::Umask, Durability::Unsynced)
 }
 
 /// Returns the volumes that may have been set up for a pod.
 fn recorded_volumes(pod_dir: &Path) -> io::Result<Vec<Volume>> {
-    let Some(content) = hostfile::if_exists(fs::read(pod_dir.join(RECORD_FILE)))? else {
+    let Some(content) = atomic_file::if_exists(fs::read(pod_dir.join(RECORD_FILE)))? else {
         return Ok(Vec::new());
     };
     // Error ignored: only a power failure damages the file, and no mount outlasts that.
@@ -291,7 +291,7 @@ pub(crate) fn tear_down(pod_dir: &Path) -> io::Result<()> {
 ///
 /// If unmounting fails, deletes nothing: files in a bind mount do not belong to the pod.
 fn delete_pod_dir(dir: &Path) -> io::Result<()> {
-    let Some(real_dir) = hostfile::if_exists(dir.canonicalize())? else { return Ok(()) };
+    let Some(real_dir) = atomic_file::if_exists(dir.canonicalize())? else { return Ok(()) };
 
     hostfs::mounts::unmount_below(&real_dir)?;
     userns_manager::release(dir)?;

@@ -8,21 +8,21 @@ use crate::completion;
 kubectl::commands! {
     /// Administration commands, in the order of `orlop --help`.
     AdminCommand {
-        Status(admin::status::StatusArgs) => admin::status::run,
+        Status(admin_commands::status::StatusArgs) => admin_commands::status::run,
         Ui(web::UiArgs) => web::run,
-        Why(admin::why::WhyArgs) => admin::why::run,
-        Plan(admin::plan::PlanArgs) => admin::plan::run,
-        Alerts(admin::alerts::AlertsArgs) => admin::alerts::run,
-        Node(admin::node::NodeArgs) => admin::node::run,
-        Login(admin::login::LoginArgs) => admin::login::run,
-        Token(admin::token::TokenArgs) => admin::token::run,
+        Why(admin_commands::why::WhyArgs) => admin_commands::why::run,
+        Plan(admin_commands::plan::PlanArgs) => admin_commands::plan::run,
+        Alerts(admin_commands::alerts::AlertsArgs) => admin_commands::alerts::run,
+        Node(admin_commands::node::NodeArgs) => admin_commands::node::run,
+        Login(admin_commands::login::LoginArgs) => admin_commands::login::run,
+        Token(admin_commands::token::TokenArgs) => admin_commands::token::run,
         Member(MemberArgs) => member,
-        Upgrade(admin::upgrade::UpgradeArgs) => admin::upgrade::run,
+        Upgrade(admin_commands::upgrade::UpgradeArgs) => admin_commands::upgrade::run,
         Backup(BackupArgs) => backup,
-        Volume(admin::volume::VolumeArgs) => admin::volume::run,
-        Key(admin::key::KeyArgs) => admin::key::run,
+        Volume(admin_commands::volume::VolumeArgs) => admin_commands::volume::run,
+        Key(admin_commands::key::KeyArgs) => admin_commands::key::run,
         #[cfg(runs_clusters)]
-        Kubeconfig(server::kubeconfig::KubeconfigArgs) => server::kubeconfig::run,
+        Kubeconfig(server_process::kubeconfig::KubeconfigArgs) => server_process::kubeconfig::run,
         Completion(completion::CompletionArgs) => completion::run,
     }
 }
@@ -37,9 +37,9 @@ pub struct MemberArgs {
 #[derive(Subcommand, Debug)]
 enum MemberCommand {
     #[command(flatten)]
-    Client(Box<admin::member::MemberCommand>),
+    Client(Box<admin_commands::member::MemberCommand>),
     #[cfg(runs_clusters)]
-    Recover(server::restore::commands::MemberRecoverArgs),
+    Recover(server_process::restore::commands::MemberRecoverArgs),
 }
 
 /// Enable, create, inspect and restore cluster backups
@@ -52,23 +52,23 @@ pub struct BackupArgs {
 #[derive(Subcommand, Debug)]
 enum BackupCommand {
     #[command(flatten)]
-    Client(Box<admin::backup::BackupCommand>),
+    Client(Box<admin_commands::backup::BackupCommand>),
     #[cfg(runs_clusters)]
-    Restore(Box<server::restore::commands::BackupRestoreArgs>),
+    Restore(Box<server_process::restore::commands::BackupRestoreArgs>),
 }
 
 async fn member(arguments: &MemberArgs) -> Result<()> {
     match &arguments.command {
-        MemberCommand::Client(command) => admin::member::run(command).await,
+        MemberCommand::Client(command) => admin_commands::member::run(command).await,
         #[cfg(runs_clusters)]
-        MemberCommand::Recover(arguments) => server::restore::commands::recover(arguments),
+        MemberCommand::Recover(arguments) => server_process::restore::commands::recover(arguments),
     }
 }
 
 async fn backup(arguments: &BackupArgs) -> Result<()> {
     match &arguments.command {
-        BackupCommand::Client(command) => admin::backup::run(command).await,
+        BackupCommand::Client(command) => admin_commands::backup::run(command).await,
         #[cfg(runs_clusters)]
-        BackupCommand::Restore(arguments) => server::restore::commands::restore(arguments).await,
+        BackupCommand::Restore(arguments) => server_process::restore::commands::restore(arguments).await,
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use agent::{doctor, kube_proxy, reset};
+use agent_process::{doctor, kube_proxy, reset};
 use clap::{Args, Command, Subcommand};
 use config::config_file::ConfigFileArgs;
 use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
@@ -13,7 +13,7 @@ use config::{oom_score, resource_limits, restart};
 use futures::TryFutureExt as _;
 use futures::future::LocalBoxFuture;
 use local::{demo, demo_server, sudo, up};
-use server::standalone;
+use server_process::standalone;
 
 use crate::{container_init, memory};
 
@@ -26,9 +26,9 @@ pub enum ClusterCommand {
     /// Run a local cluster on this host
     Up(Box<Daemon<up::UpArgs>>),
     /// Run a control plane server and a node on this host. Without --join it creates a new cluster
-    Server(Box<Configurable<server::ServerArgs>>),
+    Server(Box<Configurable<server_process::ServerArgs>>),
     /// Run this host as a worker node (kubelet, container runtime, proxy)
-    Agent(Box<Configurable<agent::AgentArgs>>),
+    Agent(Box<Configurable<agent_process::AgentArgs>>),
     /// Remove this host from its cluster: containers, mounts, network rules. Images and volumes are kept
     Reset(reset::ResetArgs),
     /// Check the host's requirements (preflight checks)
@@ -147,9 +147,9 @@ impl ClusterCommand {
         match self {
             Self::Up(daemon) => daemon.run(up::run, ProcessRole::ControlPlane, "warn"),
             Self::Server(command) => {
-                command.daemon.run(server::run, ProcessRole::ControlPlane, SERVICE_FILTER)
+                command.daemon.run(server_process::run, ProcessRole::ControlPlane, SERVICE_FILTER)
             }
-            Self::Agent(command) => command.daemon.run(agent::run, ProcessRole::Node, SERVICE_FILTER),
+            Self::Agent(command) => command.daemon.run(agent_process::run, ProcessRole::Node, SERVICE_FILTER),
             Self::Reset(arguments) => reset::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Doctor(arguments) => Ok(doctor::run(&arguments)),
             Self::Demo => {
@@ -185,19 +185,19 @@ impl InternalCommand {
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Server { file } => {
-                let arguments = server::ServerArgs::read(&file)?;
+                let arguments = server_process::ServerArgs::read(&file)?;
                 arguments.enter_netns()?;
-                run_child(server::run(arguments), ProcessRole::ControlPlane)
+                run_child(server_process::run(arguments), ProcessRole::ControlPlane)
             }
-            Self::Agent { file } => run_child(agent::run_as_child(file), ProcessRole::Node),
-            Self::ServerAgent => run_child(agent::run_for_server(), ProcessRole::Node),
+            Self::Agent { file } => run_child(agent_process::run_as_child(file), ProcessRole::Node),
+            Self::ServerAgent => run_child(agent_process::run_for_server(), ProcessRole::Node),
             Self::ProbeHost => Ok(doctor::probe_process::run()),
             Self::DnsSockets => {
-                Ok(agent::dns_sockets::hold().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
+                Ok(agent_process::dns_sockets::hold().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
             }
             Self::Wireguard { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);
-                agent::wireguard_process::run(argument).map(|()| ExitCode::SUCCESS)
+                agent_process::wireguard_process::run(argument).map(|()| ExitCode::SUCCESS)
             }
             Self::Gateway { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);

@@ -7,7 +7,7 @@ use kubectl::error::Result;
 kubectl::commands! {
     /// Commands for images, in the order of `orlop --help`.
     ImagesCommand {
-        Build(images::build::BuildArgs) => images::build::run,
+        Build(image_commands::build::BuildArgs) => image_commands::build::run,
         Image(ImageArgs) => image,
     }
 }
@@ -24,36 +24,36 @@ pub struct ImageArgs {
 #[derive(Subcommand, Debug)]
 enum ImageCommand {
     #[command(flatten)]
-    Client(Box<images::image::ImageCommand>),
+    Client(Box<image_commands::image::ImageCommand>),
     /// Store the images of archives (`docker save` or OCI) in the cluster, and print their names
     Load(Box<ImageLoadArgs>),
     /// Allow garbage collection to remove images of `load --local` when they are unused and the disk is short
     #[cfg(runs_clusters)]
-    Unpin(agent::image::ImageUnpinArgs),
+    Unpin(agent_process::image::ImageUnpinArgs),
 }
 
 #[derive(Args, Debug)]
 struct ImageLoadArgs {
     #[command(flatten)]
-    client: images::image::LoadArgs,
+    client: image_commands::image::LoadArgs,
     #[cfg(runs_clusters)]
     #[command(flatten)]
-    host: agent::image::LocalLoadArgs,
+    host: agent_process::image::LocalLoadArgs,
 }
 
 async fn image(arguments: &ImageArgs) -> Result<()> {
     match &arguments.command {
-        ImageCommand::Client(command) => images::image::run(command, &arguments.connection).await,
+        ImageCommand::Client(command) => image_commands::image::run(command, &arguments.connection).await,
         ImageCommand::Load(load) => {
             #[cfg(runs_clusters)]
-            if load.host.is_requested(std::env::args_os()).map_err(admin::local_error)? {
+            if load.host.is_requested(std::env::args_os()).map_err(admin_commands::local_error)? {
                 let files = load.client.files();
-                return admin::blocking(&load.host, move |host| agent::image::load(&host, &files)).await;
+                return admin_commands::blocking(&load.host, move |host| agent_process::image::load(&host, &files)).await;
             }
-            images::image::load(&load.client, &arguments.connection).await
+            image_commands::image::load(&load.client, &arguments.connection).await
         }
         #[cfg(runs_clusters)]
-        ImageCommand::Unpin(unpin) => admin::blocking(unpin, |unpin| agent::image::unpin(&unpin)).await,
+        ImageCommand::Unpin(unpin) => admin_commands::blocking(unpin, |unpin| agent_process::image::unpin(&unpin)).await,
     }
 }
 

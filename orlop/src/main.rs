@@ -72,7 +72,7 @@ enum Command {
 fn main() -> ExitCode {
     // Must come first: the shim of a container must never have a second thread.
     #[cfg(runs_clusters)]
-    if let Some(code) = runtime::shim::dispatch().or_else(agent::run_cni_plugin) {
+    if let Some(code) = runtime::shim::dispatch().or_else(agent_process::run_cni_plugin) {
         return code;
     }
     kubectl::version::BUILD.get_or_init(|| kubectl::version::Build {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api_admin::restore::RESTORING;
+use admin_types::restore::RESTORING;
 use http::StatusCode;
 use jiff::Timestamp;
 use oci::{Digest, ImageName};

@@ -65,7 +65,7 @@ pub fn list_replicas(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
 
 fn list_in(dir: &Path) -> io::Result<Vec<LoopVolume>> {
     let mut volumes = Vec::new();
-    for entry in hostfile::entries(dir)? {
+    for entry in atomic_file::entries(dir)? {
         let path = entry.path();
         let content = Content::ALL.into_iter().find(|it| path.extension() == Some(it.extension().as_ref()));
         volumes.extend(content.map(|content| LoopVolume { path, content }));
@@ -104,7 +104,7 @@ impl LoopVolume {
 
     /// Returns the size in bytes. `None` if the volume does not exist.
     pub fn size(&self) -> io::Result<Option<u64>> {
-        Ok(hostfile::if_exists(fs::metadata(&self.path))?.map(|metadata| metadata.len()))
+        Ok(atomic_file::if_exists(fs::metadata(&self.path))?.map(|metadata| metadata.len()))
     }
 
     /// Returns whether a loop device has the file, which must exist.
@@ -197,7 +197,7 @@ impl LoopVolume {
     /// `ResourceBusy` while it is attached.
     pub fn delete(&self) -> io::Result<()> {
         for path in [self.path.with_extension(PARTIAL), self.path.clone()] {
-            let Some(file) = hostfile::if_exists(File::open(&path))? else { continue };
+            let Some(file) = atomic_file::if_exists(File::open(&path))? else { continue };
             let _locked = lock(file)?;
             fs::remove_file(path)?;
             File::open(self.dir())?.sync_all()?;

@@ -72,7 +72,7 @@ pub fn is_supported(role: Role) -> io::Result<bool> {
 
     let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
     let modules = fs::read_to_string(format!("/lib/modules/{}/modules.dep", release.trim()));
-    Ok(hostfile::if_exists(modules)?.is_some_and(|modules| modules.contains(module)))
+    Ok(atomic_file::if_exists(modules)?.is_some_and(|modules| modules.contains(module)))
 }
 
 /// Exports `source` to exactly these `clients`, until [`stop`]. Starts a server unless it runs; it outlives this process,
@@ -123,7 +123,7 @@ pub fn stop(dir: &Path) -> io::Result<()> {
 
     for path in [control, dir.join(ROOT), dir.to_owned()] {
         mounts::unmount(&path)?;
-        hostfile::ignore_not_found(fs::remove_dir(path))?;
+        atomic_file::ignore_not_found(fs::remove_dir(path))?;
     }
     Ok(())
 }

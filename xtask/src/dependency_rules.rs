@@ -30,12 +30,12 @@ const BANNED_CRATES: &[&str] = &[
     "rustix",
     "libcontainer",
     "proto",
-    "hostfile",
+    "atomic-file",
     "hostfs",
     "hostnet",
     "runtime",
-    "image",
-    "network",
+    "image-store",
+    "pod-network",
 ];
 
 /// Names that core crates must not use, with the reason.
@@ -70,11 +70,11 @@ const BOUNDARIES: &[(&str, &str, &str)] = &[
         "the container runtime, its images and its network know no Kubernetes objects",
     ),
     ("oci", "k8s-openapi", "the formats of images know no Kubernetes objects"),
-    ("image", "network", "images can be used without a pod network"),
-    ("network", "image", "the pod network can be used without images"),
+    ("image-store", "pod-network", "images can be used without a pod network"),
+    ("pod-network", "image-store", "the pod network can be used without images"),
     ("nodeagent", "runtime", "the node agent uses container runtimes through the crate cri"),
-    ("nodeagent", "image", "the node agent uses images through the crate cri"),
-    ("nodeagent", "network", "the container runtime connects pods to the network"),
+    ("nodeagent", "image-store", "the node agent uses images through the crate cri"),
+    ("nodeagent", "pod-network", "the container runtime connects pods to the network"),
 ];
 
 /// Crates of this workspace that need Linux. The clients in `cli/` must not depend on them.
@@ -94,12 +94,12 @@ const CONTROL_PLANE_CRATES: &[&str] = &[
 ];
 
 /// Crates that every node runs. They must depend neither on the control plane nor on the clients in `cli/`.
-const NODE_CRATES: &[&str] = &["agent", "config", "upgrade"];
+const NODE_CRATES: &[&str] = &["agent-process", "config", "upgrade"];
 
 /// Crates that must be free of I/O although their names do not end with `-core`, with their directories.
 const OTHER_CORES: &[(&str, &str)] = &[
     ("api", "api/src/"),
-    ("api-admin", "api/admin/src/"),
+    ("admin-types", "api/admin/src/"),
     ("api-typed", "api/typed/src/"),
     ("command-plan", "api/plan/src/"),
     ("cri", "api/cri/src/"),
@@ -302,10 +302,10 @@ mod tests {
 
         check("web", "explain-core", "web: must not depend on explain-core;");
         check("explain-types", "apiserver-core", "deploy: must not depend on apiserver-core;");
-        check("agent", "apiserver", "agent: must not depend on apiserver;");
+        check("agent-process", "apiserver", "agent-process: must not depend on apiserver;");
         check("config", "kubectl", "upgrade: must not depend on kubectl;");
-        check("api-admin", "hostfile", "api-admin: a core crate must not depend on hostfile");
-        assert_eq!(violations_with(&metadata, "server", "web"), "");
+        check("admin-types", "atomic-file", "admin-types: a core crate must not depend on atomic-file");
+        assert_eq!(violations_with(&metadata, "server-process", "web"), "");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Evaluates the servers of a cluster. Without a quorum no server explains anything, so clients need this too.
 
-use api_admin::MemberInfo;
+use admin_types::MemberInfo;
 use api_typed::size::human_size;
 use serde::Deserialize;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use api_admin::bootstrap_token;
+use admin_types::bootstrap_token;
 use jiff::Timestamp;
 use serde_json::Value;
 use store_core::Snapshot;

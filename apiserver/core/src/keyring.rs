@@ -8,7 +8,7 @@
 //! Each step is one write of one value in the store. So all servers take the same steps, and a new leader continues
 //! an unfinished rotation.
 
-use api_admin::keys::{ANNOTATION, KeyReport, KeyRotationStatus, KeyringStatus, NO_EXPIRY};
+use admin_types::keys::{ANNOTATION, KeyReport, KeyRotationStatus, KeyringStatus, NO_EXPIRY};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

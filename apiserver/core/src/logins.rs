@@ -3,7 +3,7 @@
 use api::names::is_dns1123_label;
 use api::registry::ResourceRegistry;
 use api::status::{GroupResource, Status};
-use api_admin::logins::{
+use admin_types::logins::{
     CREATOR_KEY, Login, LoginRequest, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, USER_PREFIX, check_name,
     object_name,
 };
@@ -96,7 +96,7 @@ fn forbidden(reason: &str) -> ApiError {
 
 #[cfg(test)]
 mod tests {
-    use api_admin::logins::{ADMINISTRATORS, CI};
+    use admin_types::logins::{ADMINISTRATORS, CI};
 
     use super::*;
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use network_core::NetworkConfig;
-use network_core::peers::{NodeClaim, plan_peers};
+use pod_network_core::NetworkConfig;
+use pod_network_core::peers::{NodeClaim, plan_peers};
 use overlay::peers::{Host, HostId, MAX_ENDPOINTS, MAX_KEYS, PeerList, Registration, Server};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 use api::component::condition;
 use api::json::fields::{items, text};
 use api::registry::ResourceRegistry;
-use api_admin::leader_records::{BACKUPS, KEY, NAMESPACE};
-use api_admin::restored_cluster::{
+use admin_types::leader_records::{BACKUPS, KEY, NAMESPACE};
+use admin_types::restored_cluster::{
     NOT_REPORTED, RECORD, RestoreMode, RestoredCluster, UNFINISHED, id_config_map,
 };
 use api_typed::replication::{self, MOVE_REQUEST, REPORT_PREFIX, Record};

@@ -121,8 +121,8 @@ impl Revocation {
 
         match self {
             // The CA is public.
-            _ if info.path == api_admin::CA => true,
-            Self::NodeOutOfDate(NodeAccess::Renewal) => info.path == api_admin::CERTIFICATE,
+            _ if info.path == admin_types::CA => true,
+            Self::NodeOutOfDate(NodeAccess::Renewal) => info.path == admin_types::CERTIFICATE,
             // The agent must see that its pods are deleted, and stop them: their replacements may use the same data.
             Self::NodeDeleted => {
                 is_for_pods(info)

@@ -88,7 +88,7 @@ pub fn fence_of_lease(key: &[u8]) -> Option<Bytes> {
 /// Key of the [`Keyring`](crate::keyring::Keyring).
 pub const KEYRING: &[u8] = b"/keyring";
 
-/// Returns the key of the [`KeyReport`](api_admin::keys::KeyReport) of a server.
+/// Returns the key of the [`KeyReport`](admin_types::keys::KeyReport) of a server.
 pub fn key_report(member: u64) -> Bytes {
     format!("/keyring-reports/{member}").into()
 }

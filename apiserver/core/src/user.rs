@@ -64,7 +64,7 @@ impl User {
 
     /// Whether the user is in `system:masters`, or has a personal login.
     pub fn is_administrator(&self) -> bool {
-        self.in_group(MASTERS) || self.in_group(api_admin::logins::ADMINISTRATORS)
+        self.in_group(MASTERS) || self.in_group(admin_types::logins::ADMINISTRATORS)
     }
 
     /// Whether the load of other users must not delay this one: an administrator, or the sender of alerts.

@@ -65,7 +65,7 @@ impl LogFile {
             time += SignedDuration::from_millis(1);
         }
         // Another program may have moved or removed the file.
-        hostfile::ignore_not_found(fs::rename(&self.path, backup(time)))
+        atomic_file::ignore_not_found(fs::rename(&self.path, backup(time)))
     }
 
     /// Returns the parts of a rotated file's name before and after the time.

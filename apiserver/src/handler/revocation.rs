@@ -106,7 +106,7 @@ impl ServerState {
     ) -> Option<Session> {
         let is_long_running = info.verb == RequestVerb::Watch
             || matches!(info.subresource.as_str(), "log" | "proxy")
-            || info.path == api_admin::BACKUP
+            || info.path == admin_types::BACKUP
             || parts.headers.contains_key(header::UPGRADE);
         if !is_long_running {
             return None;

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
 use zeroize::Zeroizing;
@@ -66,12 +66,12 @@ pub(super) fn check_pair(path: &Path, cert: &CertificateDer<'_>, key: &KeyPair) 
 
 /// Returns the content of a file; `None` if it does not exist.
 pub(super) fn read_optional(path: &Path) -> Result<Option<Vec<u8>>, PkiError> {
-    hostfile::if_exists(std::fs::read(path)).map_err(|source| file_error(path, "reading", source))
+    atomic_file::if_exists(std::fs::read(path)).map_err(|source| file_error(path, "reading", source))
 }
 
 /// Deletes a file if it exists.
 pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
-    hostfile::ignore_not_found(std::fs::remove_file(path))
+    atomic_file::ignore_not_found(std::fs::remove_file(path))
         .map_err(|source| file_error(path, "removing", source))
 }
 
@@ -81,8 +81,8 @@ pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
 /// If the file cannot be written.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), PkiError> {
     // A key that a killed process has left behind would outlast its rotation.
-    hostfile::remove_leftovers(path);
-    hostfile::write(path, content, Access::Owner, Durability::Synced)
+    atomic_file::remove_leftovers(path);
+    atomic_file::write(path, content, Access::Owner, Durability::Synced)
         .map_err(|source| file_error(path, "writing", source))
 }
 

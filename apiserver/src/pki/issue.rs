@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
-use api_admin::keys::NO_EXPIRY;
-use api_admin::logins::Login;
-use api_admin::restored_cluster::server_name;
+use admin_types::keys::NO_EXPIRY;
+use admin_types::logins::Login;
+use admin_types::restored_cluster::server_name;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
@@ -125,7 +125,7 @@ impl CertificateAuthority {
         Ok(certificate.pem())
     }
 
-    /// Adds what [`api_admin::certificates::cluster_of`] reads.
+    /// Adds what [`admin_types::certificates::cluster_of`] reads.
     fn add_cluster(&self, params: &mut CertificateParams) {
         if let Some(id) = self.cluster() {
             params.distinguished_name.push(DnType::OrganizationalUnitName, id);

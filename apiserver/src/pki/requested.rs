@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 use api::component::certificate_request::{AlternativeName, CertificateRequest};
-use api_admin::certificates::validity;
+use admin_types::certificates::validity;
 use apiserver_core::user;
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType, SigningKey as _,
@@ -57,7 +57,7 @@ impl CertificateAuthority {
 /// Returns a user, group or host name of the request that only servers and their administrators may have.
 fn reserved_name(request: &CertificateRequest) -> Option<&str> {
     let is_reserved = |name: &&str| {
-        name.starts_with(RESERVED_PREFIX) || [user::MASTERS, api_admin::SERVER_BOOTSTRAPPERS].contains(name)
+        name.starts_with(RESERVED_PREFIX) || [user::MASTERS, admin_types::SERVER_BOOTSTRAPPERS].contains(name)
     };
     let mut identities = request.organizations.iter().chain([&request.common_name]).map(String::as_str);
     let mut hosts = request.alternative_names.iter().filter_map(|name| match name {
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn only_the_certificate_of_a_login_has_its_user() {
-        use api_admin::logins::Login;
+        use admin_types::logins::Login;
 
         let dir = tempfile::tempdir().unwrap();
         let ca = CertificateAuthority::load_or_create(dir.path()).unwrap();
@@ -207,8 +207,8 @@ mod tests {
             ("system:orlop:servers", "host"),
             ("system:bootstrappers:orlop:servers", "host"),
             ("system:masters", "host"),
-            (api_admin::logins::ADMINISTRATORS, "host"),
-            (api_admin::logins::CI, "host"),
+            (admin_types::logins::ADMINISTRATORS, "host"),
+            (admin_types::logins::CI, "host"),
             ("a", "Kubernetes"),
             ("a", "*.default.svc"),
         ] {

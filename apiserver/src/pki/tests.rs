@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use api_admin::certificates::{ids, issuer_of, validity};
+use admin_types::certificates::{ids, issuer_of, validity};
 use rcgen::DnType;
 
 use super::*;

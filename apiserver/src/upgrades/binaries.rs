@@ -81,7 +81,7 @@ pub(super) async fn complete(dir: PathBuf, binary: Binary) -> Result<(), ApiErro
         }
         file.sync_all()?;
         fs::rename(upload, target)?;
-        hostfile::sync_dir(&dir)
+        atomic_file::sync_dir(&dir)
     })
     .await
 }

@@ -67,7 +67,7 @@ async fn ca_is_rotated_without_breaking_clients_that_trust_only_the_previous_one
     let mut new = cluster.admin_client().await;
     assert_eq!(new.get("/api/v1/namespaces/default").await.0, StatusCode::OK);
     let (_, bundle) = new.text(Method::GET, "/orlop/v1/ca", "").await;
-    assert_eq!(api_admin::certificates::ids(&bundle).len(), 2);
+    assert_eq!(admin_types::certificates::ids(&bundle).len(), 2);
 
     let (status, _) = new.post(&format!("{KEYS}/ca/prune"), &Value::Null).await;
     assert_eq!(status, StatusCode::OK);

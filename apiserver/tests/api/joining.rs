@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use api_admin::{JOIN_SERVER, NODE_BOOTSTRAPPERS, SERVER_BOOTSTRAPPERS, bootstrap_token};
+use admin_types::{JOIN_SERVER, NODE_BOOTSTRAPPERS, SERVER_BOOTSTRAPPERS, bootstrap_token};
 use http::{Method, StatusCode};
 use overlay::peers::{PublicKey, Registration};
 use overlay::protocol::{ALPN, ToServer, encode_message};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use api_admin::restore::RestoreLock;
+use admin_types::restore::RestoreLock;
 use api_typed::local_volume::{node_of, set_node};
 use api_typed::object::Object as _;
 use api_typed::storage;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use api_admin::restore::{RESTORE, RESTORING, RestoreLock};
+use admin_types::restore::{RESTORE, RESTORING, RestoreLock};
 use backup_core::namespace::{OWNERS_PENDING, StoredObject, app};
 use backup_core::report::{Outcome, Report};
 use client::core::writes::PatchType;

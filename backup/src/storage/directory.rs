@@ -8,7 +8,7 @@ use std::sync::mpsc;
 
 use anyhow::Result;
 use bytes::Bytes;
-use hostfile::{Access, Durability, if_exists};
+use atomic_file::{Access, Durability, if_exists};
 
 use super::Storage;
 use super::timeout::{TIMEOUT, transfer_time};
@@ -85,9 +85,9 @@ impl Storage for Directory {
             #[cfg(unix)]
             std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
             builder.recursive(true).create(directory)?;
-            hostfile::write(path, &data, Access::Owner, Durability::Synced)?;
+            atomic_file::write(path, &data, Access::Owner, Durability::Synced)?;
             // Each directory that was created is an entry of its parent.
-            directory.ancestors().skip(1).take(missing).try_for_each(hostfile::sync_dir)
+            directory.ancestors().skip(1).take(missing).try_for_each(atomic_file::sync_dir)
         })
     }
 

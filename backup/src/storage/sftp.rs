@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use russh_sftp::client::error::Error;
 use russh_sftp::client::{Config, SftpSession};
 use russh_sftp::protocol::StatusCode;
@@ -107,7 +107,7 @@ impl Sftp {
         let directory = tempfile::tempdir()?;
         let key_file = directory.path().join("key");
         let hosts_file = directory.path().join("known_hosts");
-        hostfile::write(&key_file, format!("{key}\n").as_bytes(), Access::Owner, Durability::Unsynced)?;
+        atomic_file::write(&key_file, format!("{key}\n").as_bytes(), Access::Owner, Durability::Unsynced)?;
         let hosts = String::from_iter(host_keys.lines().map(|line| format!("repository {line}\n")));
         std::fs::write(&hosts_file, hosts)?;
 

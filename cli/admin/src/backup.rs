@@ -21,13 +21,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::flag_duration::parse_duration;
-use api_admin::{BACKUP, BackupRequest};
+use admin_types::{BACKUP, BackupRequest};
 use api_typed::size::human_size;
 use backup::{Backup, Mode, Repository};
 use backup_core::catalog::Wanted;
 use clap::{Args, Subcommand};
 use client::Client;
-use hostfile::{Access, AtomicFile, Durability};
+use atomic_file::{Access, AtomicFile, Durability};
 use http::Method;
 use http_body_util::BodyExt as _;
 use rand::Rng as _;
@@ -213,7 +213,7 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
         );
     }
     let Some(file) = &arguments.file else { return to_repository::create(&session, arguments).await };
-    hostfile::remove_leftovers(file);
+    atomic_file::remove_leftovers(file);
     let mut partial = AtomicFile::create(file, Access::Umask)?;
     let path = partial.temporary_path().to_owned();
     let key = arguments.source.key().map_err(local_error)?;

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use hostfile::{Access, AtomicFile, Durability};
+use atomic_file::{Access, AtomicFile, Durability};
 
 /// Environment variable in which a server passes the text of a recovery file to the command that it runs.
 pub const TARGET_VARIABLE: &str = "ORLOP_INTERNAL_BACKUP_TARGET";

@@ -6,8 +6,8 @@ mod wireguard;
 use std::time::Duration;
 
 use api::flag_duration::parse_duration;
-use api_admin::keys::{KeyRotationStatus, KeyringStatus};
-use api_admin::{KEYRING, RotateKeyRequest};
+use admin_types::keys::{KeyRotationStatus, KeyringStatus};
+use admin_types::{KEYRING, RotateKeyRequest};
 use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use http::Method;

@@ -2,7 +2,7 @@
 
 mod ci;
 
-use api_admin::logins::{self, Login};
+use admin_types::logins::{self, Login};
 use clap::{Args, Subcommand};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Result, message};

@@ -1,6 +1,6 @@
 //! Reads and deletes the records of logins.
 
-use api_admin::logins::{CREATOR_KEY, Login, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, id, object_name};
+use admin_types::logins::{CREATOR_KEY, Login, NAMESPACE, PREVIEWS, SECRET_TYPE, USER_KEY, id, object_name};
 use api_typed::object::ObjectKey;
 use client::core::object::{ObjectRef, RestMapping};
 use client::params::DeleteOptions;

@@ -1,6 +1,6 @@
 //! `orlop member`: manages the control plane servers (Raft members) of a cluster.
 
-use api_admin::{MEMBERS, MemberInfo};
+use admin_types::{MEMBERS, MemberInfo};
 use clap::{Args, Subcommand};
 use client::Client;
 use http::Method;

@@ -3,8 +3,8 @@
 mod description;
 mod mode;
 
-use api_admin::leader_records::{KEY, NAMESPACE};
-use api_admin::restored_cluster::{RECORD, RestoreMode, RestoredCluster, UNFINISHED};
+use admin_types::leader_records::{KEY, NAMESPACE};
+use admin_types::restored_cluster::{RECORD, RestoreMode, RestoredCluster, UNFINISHED};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result, message};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use api_admin::MemberInfo;
+use admin_types::MemberInfo;
 use kubectl::client_config::addresses_of;
 use overlay::status::NetworkStatus;
 

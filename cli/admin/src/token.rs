@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use admin_client::JoinToken;
 use api::flag_duration::parse_duration;
-use api_admin::bootstrap_token;
+use admin_types::bootstrap_token;
 use clap::{Args, Subcommand};
 use client::Client;
 use client::core::object::RestMapping;
@@ -120,7 +120,7 @@ pub fn create_token(client: &Client, for_server: bool, ttl: Duration) -> BoxFutu
 
 /// Returns a random join token for the cluster. It is not valid before [`store_token`].
 pub(crate) async fn generate_token(client: &Client) -> Result<JoinToken> {
-    let ca_bundle = client.request_text(Client::new_request(Method::GET, api_admin::CA)?).await?;
+    let ca_bundle = client.request_text(Client::new_request(Method::GET, admin_types::CA)?).await?;
     let bearer = format!("{}.{}", random_text(6), random_text(16));
     JoinToken::new(bearer, &ca_bundle).map_err(|error| Error::Message(error.to_string()))
 }
@@ -134,7 +134,7 @@ pub(crate) async fn store_token(client: &Client, token: &JoinToken, options: Tok
         .ok_or_else(|| Error::Message("--ttl is too large".to_owned()))?;
     let id = token.id();
     let secret = token.secret();
-    let group = if for_server { api_admin::SERVER_BOOTSTRAPPERS } else { api_admin::NODE_BOOTSTRAPPERS };
+    let group = if for_server { admin_types::SERVER_BOOTSTRAPPERS } else { admin_types::NODE_BOOTSTRAPPERS };
     let mut object = json!({
         "apiVersion": "v1",
         "kind": "Secret",
@@ -164,7 +164,7 @@ pub(crate) async fn revoke_token(client: &Client, id: &str) -> Result<()> {
 
 /// Returns the value of `--join`.
 async fn server_addresses(session: &CliSession) -> Result<String> {
-    let members: Vec<api_admin::MemberInfo> = session.client.get_path(api_admin::MEMBERS).await?;
+    let members: Vec<admin_types::MemberInfo> = session.client.get_path(admin_types::MEMBERS).await?;
     let network =
         session.client.get_path::<NetworkStatus>(overlay::status::PATH).await.unwrap_or_else(|error| {
             kubectl::report!("warning: --join has only the addresses that the servers announce: {error}");
@@ -190,8 +190,8 @@ async fn list(connection: &GlobalArgs) -> Result<()> {
         let data = |key: &str| secrets::text(secret, key).unwrap_or_default();
         let groups = data("auth-extra-groups");
         let role = match groups.as_str() {
-            api_admin::SERVER_BOOTSTRAPPERS => "server",
-            api_admin::NODE_BOOTSTRAPPERS => "node",
+            admin_types::SERVER_BOOTSTRAPPERS => "server",
+            admin_types::NODE_BOOTSTRAPPERS => "node",
             other => other,
         };
         let expires = data("expiration");

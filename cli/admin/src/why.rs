@@ -87,7 +87,7 @@ async fn explain(arguments: &WhyArgs) -> Result<()> {
 /// Returns the answer to any question while the servers have no quorum or no leader.
 async fn outage(client: &Client) -> Option<Answer> {
     // Error ignored: the caller reports the failure of the question itself.
-    let list = client.get_path(api_admin::MEMBERS).await.ok()?;
+    let list = client.get_path(admin_types::MEMBERS).await.ok()?;
     let finding = Members { list, ..Members::default() }.outage()?;
 
     let subject = Some(finding.object.clone());

@@ -16,7 +16,7 @@ pub async fn print(client: &Client, previous: Option<&App>, written: &App, flags
     }
 
     // A user who may not read the record could not turn backups on either.
-    if matches!(admin::backup::is_enabled(client).await, Ok(false)) {
+    if matches!(admin_commands::backup::is_enabled(client).await, Ok(false)) {
         let hint = "This cluster has no scheduled backups, so deleted or damaged data cannot be restored. Turn them on with:\n  \
              orlop backup enable --repository LOCATION";
         progress(flags, hint);

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use anyhow::{Context as _, Result, ensure};
 use api::json::fields::{items, text};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use images::build::{BuildRequest, Outline, ProgressMode, ScannedContext};
-use images::{Repository, lookup};
+use image_commands::build::{BuildRequest, Outline, ProgressMode, ScannedContext};
+use image_commands::{Repository, lookup};
 use kubectl::report;
 use oci::{Digest, ImageName, Reference};
 use registry_core::Image;
@@ -253,7 +253,7 @@ impl Runnable {
         let client = &target.client;
         self.request.tags.splice(..0, self.hashed.iter().map(ToString::to_string));
         let build =
-            images::build::build_scanned(client, &target.namespace, &self.request, context, mode, label);
+            image_commands::build::build_scanned(client, &target.namespace, &self.request, context, mode, label);
         let (built, lacks_files) = build.await?;
 
         for name in &self.hashed {
@@ -293,7 +293,7 @@ impl Runnable {
 
 #[cfg(test)]
 mod tests {
-    use images::build::Dockerfile;
+    use image_commands::build::Dockerfile;
     use serde_json::json;
 
     use super::*;

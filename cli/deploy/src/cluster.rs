@@ -65,7 +65,7 @@ pub async fn list<K: TypedObject>(client: &Client, namespace: Option<&str>) -> R
 
 /// Returns the Images of a namespace, or none if the user may not list them.
 pub async fn list_images(client: &Client, namespace: &str) -> Result<Vec<Image>> {
-    match images::list_images(client, Some(namespace)).await {
+    match image_commands::list_images(client, Some(namespace)).await {
         Err(error) if error.downcast_ref().is_some_and(|it: &ClientError| it.code() == Some(403)) => {
             Ok(Vec::new())
         }

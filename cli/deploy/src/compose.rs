@@ -17,7 +17,7 @@ mod up;
 use clap::{Args, Subcommand};
 use compose_core::Operation;
 use futures::TryFutureExt as _;
-use images::command_error;
+use image_commands::command_error;
 use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
 

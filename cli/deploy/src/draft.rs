@@ -8,7 +8,7 @@ use api_typed::app::{AppSpec, Provenance};
 use command_plan::{Action, Cluster, Object, Step};
 use compose_core::{HashedSecret, Image, Options, PullPolicy, Selected};
 use futures::future::try_join_all;
-use images::build::Outline;
+use image_commands::build::Outline;
 use kubectl::client_config::CliSession;
 use oci::{Digest, ImageName};
 

@@ -8,7 +8,7 @@ use api_typed::app::App;
 use clap::{Args, Subcommand};
 use compose_core::{Changes, check_changes};
 use compose_model::MAX_FILE_SIZE;
-use images::command_error;
+use image_commands::command_error;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::confirmation::confirm;
 use kubectl::help::examples;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use admin::plan_output::PlanOutputArgs;
+use admin_commands::plan_output::PlanOutputArgs;
 use anyhow::Context as _;
 use api::flag_duration::parse_duration;
 use clap::{Args, Command, FromArgMatches as _, ValueEnum};
 use compose_core::{HostOption, InvalidHost};
-use images::build::{BuildFlags, ProgressMode};
+use image_commands::build::{BuildFlags, ProgressMode};
 use kubectl::report;
 use kubectl::rollout::ConsentArgs;
 

@@ -16,9 +16,9 @@ use compose_core::{
     Translation, object_name, service_label,
 };
 use compose_model::Project;
-use images::build::{BuildRequest, Contexts, Dockerfile};
-use images::lookup;
-use images::pack::PackedImage;
+use image_commands::build::{BuildRequest, Contexts, Dockerfile};
+use image_commands::lookup;
+use image_commands::pack::PackedImage;
 use k8s_openapi::api::core::v1::{self as core, ConfigMap};
 use k8s_openapi::api::networking::v1::Ingress;
 use kubectl::report;

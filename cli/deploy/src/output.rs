@@ -1,6 +1,6 @@
 //! Results on stdout, and progress on stderr.
 
-use images::build::ProgressMode;
+use image_commands::build::ProgressMode;
 use kubectl::printers::print_line;
 use kubectl::report;
 

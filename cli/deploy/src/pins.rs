@@ -11,8 +11,8 @@ use api_typed::app::{App, AppSpec};
 use command_plan::{Action, Object, Step};
 use compose_core::{Image, PullPolicy};
 use futures::future::try_join_all;
-use images::build::{BuildRequest, Dockerfile};
-use images::lookup;
+use image_commands::build::{BuildRequest, Dockerfile};
+use image_commands::lookup;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kubectl::report;
@@ -174,7 +174,7 @@ async fn fetch(target: &Target, reference: &str, flags: &RolloutArgs) -> Result<
         ..BuildRequest::default()
     };
     flags.builds.apply_to_pod(&mut request.pod);
-    let built = images::build::build(&target.client, &target.namespace, &request, flags.progress).await?;
+    let built = image_commands::build::build(&target.client, &target.namespace, &request, flags.progress).await?;
     Ok(ImageName { digest: Some(built.digest), ..name })
 }
 

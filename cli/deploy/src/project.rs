@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use compose_core::object_name;
 use compose_model::{Diagnostic, Files, MAX_FILE_SIZE, Options, Project};
-use images::command_error;
+use image_commands::command_error;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::report;
 

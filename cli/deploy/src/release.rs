@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use api_typed::app::{App, Provenance};
 use compose_model::Options;
 use explain_types::shell::quote;
-use images::command_error;
+use image_commands::command_error;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Error;
 use kubectl::report;

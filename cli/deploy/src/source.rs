@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use api_typed::app::ObjectId;
 use compose_core::object_name;
 use compose_model::{MAX_FILE_SIZE, Options};
-use images::build::Dockerfile;
+use image_commands::build::Dockerfile;
 use kubectl::manifest::{self, Document, FilenameArgs};
 use kubectl::report;
 

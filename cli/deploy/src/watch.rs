@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use dockerfile_core::IgnoreRules;
-use images::build::Dockerfile;
+use image_commands::build::Dockerfile;
 
 /// Temporary files of Vim, Emacs, JetBrains IDEs, GNOME, Kate and macOS, as patterns of `.dockerignore`.
 pub const EDITOR_FILES: [&str; 10] = [

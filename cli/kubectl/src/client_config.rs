@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::flag_duration::parse_duration;
-use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR, DATA_DIR_VARIABLE};
+use admin_types::data_dir::{ADMIN_KUBECONFIG, DATA_DIR, DATA_DIR_VARIABLE};
 use api_typed::object::ObjectKey;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use hostfile::{Access, AtomicFile, Durability};
+use atomic_file::{Access, AtomicFile, Durability};
 use serde_json::{Map, Value, json};
 
 use crate::error::{Error, Result, message};
@@ -25,7 +25,7 @@ pub fn read(path: &Path) -> Result<Value> {
     let failed = |reason: String| {
         Error::Message(format!("error loading config file \"{}\": {reason}", path.display()))
     };
-    let bytes = hostfile::if_exists(std::fs::read(path)).map_err(|error| failed(error.to_string()))?;
+    let bytes = atomic_file::if_exists(std::fs::read(path)).map_err(|error| failed(error.to_string()))?;
     match yaml::parse(&bytes.unwrap_or_default()).map_err(|error| failed(error.to_string()))?.as_mut_slice() {
         [] => Ok(json!({"apiVersion": "v1", "kind": "Config"})),
         [config] if config.is_object() => Ok(config.take()),

@@ -110,7 +110,7 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
         None => PlanSpec { writes: writes.clone(), ..PlanSpec::default() },
     };
     // A cluster that is too busy for a plan may need the action most.
-    let plan = match admin::plan::ask(&session.client, &spec).await {
+    let plan = match admin_commands::plan::ask(&session.client, &spec).await {
         // Dry runs do not add up, so only the plan finds that a later write exceeds a quota.
         Ok(report) if report.changes.iter().skip(1).any(|change| change.action == Outcome::Refused) => {
             return message(format!("only a part of this could be applied: {}", report.problems.join("; ")));
@@ -127,7 +127,7 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
 
     // Closing the tab must not leave half of the writes undone.
     let sending = async move { writes::send_all(&session, &writes, before).await };
-    tokio::spawn(sending).await.map_err(admin::local_error)??;
+    tokio::spawn(sending).await.map_err(admin_commands::local_error)??;
 
     match drain {
         Some(drain) => drain.evict(stream).await,

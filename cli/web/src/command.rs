@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::local_error;
+use admin_commands::local_error;
 use api::flag_duration::parse_duration;
 use clap::{Args, Subcommand};
 use client::Client;

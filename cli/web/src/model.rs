@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use admin::status::observation::{Observation, Reading, Source};
-use admin::status::report::{Finding, Health};
-use admin::status::{fields, sections};
+use admin_commands::status::observation::{Observation, Reading, Source};
+use admin_commands::status::report::{Finding, Health};
+use admin_commands::status::{fields, sections};
 use explain_types::ObjectId;
 use explain_types::review::Answer;
 use serde::Serialize;

@@ -5,9 +5,9 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use admin::status::REQUEST_TIMEOUT;
-use admin::status::fetch::Reader;
-use admin::status::watch::Watcher;
+use admin_commands::status::REQUEST_TIMEOUT;
+use admin_commands::status::fetch::Reader;
+use admin_commands::status::watch::Watcher;
 use client::Client;
 use client::core::object::{ObjectRef, RestMapping};
 use explain_types::ObjectId;

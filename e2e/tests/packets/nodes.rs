@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, netns};
-use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
-use network::{ExistingPod, PodNetwork};
-use network_core::NetworkConfig;
-use network_core::peers::PodRoute;
-use network_core::probes::{NetworkHealth, Peer, probe_address};
+use pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
+use pod_network::{ExistingPod, PodNetwork};
+use pod_network_core::NetworkConfig;
+use pod_network_core::peers::PodRoute;
+use pod_network_core::probes::{NetworkHealth, Peer, probe_address};
 use nix::sched::CloneFlags;
 use preconditions::harness::Failed;
 use proxy::{ClusterCidrs, Proxier};
@@ -118,7 +118,7 @@ impl TestNodes {
             let pod_network = PodNetwork::open(Some(self.netns(node)), Vec::new()).await?;
             pod_network.set_pod_cidrs(&[pod_cidr(node).into()]).await?;
             pod_network.set_routes(&[route]).await?;
-            Ok::<_, network::NetworkError>(pod_network)
+            Ok::<_, pod_network::NetworkError>(pod_network)
         })?;
         self.pod_networks.push(pod_network);
         Ok(())
@@ -134,7 +134,7 @@ impl TestNodes {
         let ips = self.runtime.block_on(async {
             let ips = pod_network.allocate_ips(&sandbox, &Default::default()).await?;
             pod_network.add_pod(&sandbox, &format!("pod-{number}"), &pin, &inside, &ips).await?;
-            Ok::<_, network::NetworkError>(ips)
+            Ok::<_, pod_network::NetworkError>(ips)
         })?;
         let ip = only_ipv4(&ips)?;
         let name = format!("pod-{number}");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_admin::keys::KeyringStatus;
+use admin_types::keys::KeyringStatus;
 pub use api_typed::heartbeat::NodeHeartbeat;
 pub use api_typed::observation::{
     AGENT_METHOD, AGENT_PATH, ContainerRun, ContainerUsage, DeniedRequest, FailedLookup, ListeningSocket,

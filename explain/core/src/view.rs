@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::registry::{Resource, ResourceRegistry};
-use api_admin::leader_records;
+use admin_types::leader_records;
 use api_typed::object::TypedObject;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::{ApiServerConfig, ClusterState, User, storage_keys};

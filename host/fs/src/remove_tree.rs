@@ -12,7 +12,7 @@ use std::path::Path;
 pub fn remove_tree(dir: &Path) -> io::Result<()> {
     let mut moved = 0u64;
     loop {
-        let Some(entries) = hostfile::if_exists(fs::read_dir(dir))? else { return Ok(()) };
+        let Some(entries) = atomic_file::if_exists(fs::read_dir(dir))? else { return Ok(()) };
         let mut is_empty = true;
         for entry in entries {
             let entry = entry?;

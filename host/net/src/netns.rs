@@ -60,5 +60,5 @@ pub fn proc_name(flag: CloneFlags) -> &'static str {
 /// Unmounts and deletes a pinned namespace.
 pub fn remove_pin(path: &Path) -> io::Result<()> {
     unmount(path)?;
-    hostfile::ignore_not_found(std::fs::remove_file(path))
+    atomic_file::ignore_not_found(std::fs::remove_file(path))
 }

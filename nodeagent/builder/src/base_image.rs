@@ -10,7 +10,7 @@ use std::time::Duration;
 use cri::build::BuildPod;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
-use image::{ImageStore, RemoteImage};
+use image_store::{ImageStore, RemoteImage};
 use oci::{Descriptor, Digest, ImageName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, Semaphore};
@@ -152,7 +152,7 @@ impl Registries {
         Ok((resolved, Some(remote)))
     }
 
-    async fn remote(&self, name: &str) -> Result<RemoteImage, image::ImageError> {
+    async fn remote(&self, name: &str) -> Result<RemoteImage, image_store::ImageError> {
         self.store.resolve(self.pod.namespace(), name, self.pod.pull_credentials(name).await).await
     }
 }
@@ -304,7 +304,7 @@ impl BaseImage {
                 fs::create_dir(&root).cannot(WRITE)?;
                 fs::set_permissions(&root, fs::Permissions::from_mode(0o755)).cannot(WRITE)?;
                 let source = Cancellable(File::open(blob).cannot(&what)?, lease);
-                let actual = image::unpack::unpack_onto(source, &root, &lower).cannot(&what)?;
+                let actual = image_store::unpack::unpack_onto(source, &root, &lower).cannot(&what)?;
                 if actual != diff_id.as_str() {
                     return Err(BuildError::new(format!(
                         "cannot {what}: its content has the digest {actual}"

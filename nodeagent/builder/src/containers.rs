@@ -17,7 +17,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
-use image::BlobStore;
+use image_store::BlobStore;
 use layers::{Budget, LayerError, LayerStack, MemoryAccount};
 use registry_core::node_api::{ContainerPart, ContainerPath, TAG_PATH, TagQuery, UploadSize};
 use tokio::io::DuplexStream;

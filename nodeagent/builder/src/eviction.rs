@@ -65,7 +65,7 @@ impl Limits {
 }
 
 fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    Ok(hostfile::entries(dir)?.iter().map(fs::DirEntry::path).collect())
+    Ok(atomic_file::entries(dir)?.iter().map(fs::DirEntry::path).collect())
 }
 
 /// Returns all items, the least recently used first.
@@ -202,7 +202,7 @@ fn remove_empty_namespaces(cache: &Cache) -> io::Result<bool> {
 /// Evicts items if the disk has less than `bytes` of space for the data of clients.
 fn make_room(cache: &Cache, bytes: u64) -> io::Result<()> {
     let disk = File::open(&cache.dir)?;
-    let has_room = |bytes| image::disk_space::check(&disk, bytes).is_ok();
+    let has_room = |bytes| image_store::disk_space::check(&disk, bytes).is_ok();
     if has_room(bytes) {
         return Ok(());
     }
@@ -230,7 +230,7 @@ pub async fn require_room(cache: &Arc<Cache>, max_wait: Duration) -> Result<()> 
     if let Ok(result) = tokio::time::timeout(max_wait, evict).await {
         result.cannot("evict from the build cache")?;
     }
-    let check = |cache: &Cache| image::disk_space::check(File::open(&cache.dir)?, STEP_HEADROOM_BYTES);
+    let check = |cache: &Cache| image_store::disk_space::check(File::open(&cache.dir)?, STEP_HEADROOM_BYTES);
     on_thread(cache, check).await.cannot("continue the build")
 }
 

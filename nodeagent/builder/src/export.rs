@@ -8,7 +8,7 @@ use builder_core::{Source, StepLayer};
 use futures::channel::mpsc::{self, UnboundedReceiver};
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
-use image::{BlobError, BlobStore, ContentStore};
+use image_store::{BlobError, BlobStore, ContentStore};
 use oci::{Descriptor, Digest, ImageName, Manifest, media_type};
 use registry_core::image::BASES;
 

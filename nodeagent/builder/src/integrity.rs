@@ -61,7 +61,7 @@ pub fn insert_layer(lease: &Lease, name: &str, content: &Path) -> Result<PathBuf
     let layers = lease.directory(Kind::Layer);
     // Another build may have mounted the damaged layer, so it is left to the eviction.
     let unused_name = format!("{:032x}", rand::random::<u128>());
-    hostfile::ignore_not_found(fs::rename(layers.join(name), layers.join(unused_name))).cannot(WRITE)?;
+    atomic_file::ignore_not_found(fs::rename(layers.join(name), layers.join(unused_name))).cannot(WRITE)?;
     let path = lease.insert(Kind::Layer, name, content)?;
     fs::write(path.with_file_name(FINGERPRINT), fingerprint.as_str()).cannot(WRITE)?;
     lease.intact_layers.lock().insert(name.to_owned());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use image::ImageRecord;
+use image_store::ImageRecord;
 use jiff::Timestamp;
 use layers::Budget;
 

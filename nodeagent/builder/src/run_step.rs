@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cri::build::{StepConfig, StepExit};
 use futures::StreamExt;
 use futures::channel::mpsc;
-use image::ContentStore;
+use image_store::ContentStore;
 use memchr::memmem;
 use oci::Digest;
 

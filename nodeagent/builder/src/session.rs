@@ -12,7 +12,7 @@ use cri::build::BuildPod;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use image::{BlobStore, ImageStore};
+use image_store::{BlobStore, ImageStore};
 use oci::{Descriptor, Platform};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc};

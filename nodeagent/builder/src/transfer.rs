@@ -113,7 +113,7 @@ impl Download {
     fn write_all(mut self, lease: &Lease, chunks: Vec<Chunk>) -> Result<Self> {
         let disk = File::open(&lease.cache.dir).cannot(WRITE)?;
         let bytes = chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum();
-        image::disk_space::check(&disk, bytes).cannot("store the context")?;
+        image_store::disk_space::check(&disk, bytes).cannot("store the context")?;
         self.bytes += bytes;
         if self.bytes > self.max_bytes {
             return Err(BuildError::new("the context is too large; exclude files with .dockerignore"));

@@ -3,7 +3,7 @@
 pub mod probes;
 
 use k8s_openapi::api::core::v1::Node;
-use network_core::peers::NodeClaim;
+use pod_network_core::peers::NodeClaim;
 
 /// Returns the pod CIDRs and internal addresses of a node, without invalid ones.
 pub fn node_claim(node: &Node) -> NodeClaim {

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
-use hostfile::entries;
+use atomic_file::entries;
 use oci::{Digest, name};
 use parking_lot::Mutex;
 use registry_core::node_api::{Inventory, StoredBlob};
@@ -244,7 +244,7 @@ impl BlobStore {
 
         // Another request may have created the parents without having synced them yet.
         let mut parents = dir.ancestors().take(4).filter(|dir| !dir.as_os_str().is_empty());
-        Ok(parents.try_for_each(hostfile::sync_dir)?)
+        Ok(parents.try_for_each(atomic_file::sync_dir)?)
     }
 
     fn blobs_dir(&self, namespace: &str) -> Result<PathBuf, BlobError> {

@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hostfile::{Access, AtomicFile, Durability};
+use atomic_file::{Access, AtomicFile, Durability};
 use oci::Digest;
 use oci::name::HOST;
 use parking_lot::Mutex;
@@ -267,7 +267,7 @@ impl ContentStore {
         rustix::fs::syncfs(&dir).map_err(|error| ImageError::io(failed())(io::Error::from(error)))?;
         let target = self.layers_dir().join(name);
         match fs::rename(temp_path.path(), &target) {
-            Ok(()) => hostfile::sync_dir(&self.layers_dir()).map_err(ImageError::io(failed())),
+            Ok(()) => atomic_file::sync_dir(&self.layers_dir()).map_err(ImageError::io(failed())),
             // Another process has added the same layer.
             Err(_) if target.is_dir() => Ok(()),
             Err(error) => Err(ImageError::io(failed())(error)),

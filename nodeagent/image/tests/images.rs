@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cri::Image;
-use image::*;
+use image_store::*;
 use jiff::Timestamp;
 use oci::ARCHITECTURE;
 use preconditions::ROOT;

@@ -23,8 +23,8 @@ use hostnet::nftables::{
     load_address, match_established, match_mark, match_network, set_mark, table_family,
 };
 use hostnet::{IpFamily, IpNet, NetError, netns};
-use network_core::NetworkConfig;
-use network_core::peers::PodRoute;
+use pod_network_core::NetworkConfig;
+use pod_network_core::peers::PodRoute;
 
 use crate::LINK_PREFIX;
 use crate::forwarding::ClosedLink;

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
 use hostnet::ipv4::CLUSTER_MARK;
-use network_core::IpNet;
-use network_core::firewall::PodTraffic;
+use pod_network_core::IpNet;
+use pod_network_core::firewall::PodTraffic;
 
 /// Owner of the rules.
 const OWNER: &str = "pods";

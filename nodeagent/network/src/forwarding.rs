@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use hostnet::{IpFamily, NetError};
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +98,7 @@ fn record_in(state_dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
                 devices: devices(settings)?,
             };
             let bytes = serde_json::to_vec(&record)?;
-            if let Err(error) = hostfile::write(&path, &bytes, Access::Umask, Durability::Unsynced) {
+            if let Err(error) = atomic_file::write(&path, &bytes, Access::Umask, Durability::Unsynced) {
                 tracing::warn!(%error, "cannot save that IP forwarding was off; `orlop reset` will leave it on");
             }
             record
@@ -176,7 +176,7 @@ impl Files {
 impl Record {
     /// Reads the record of this boot. A file that cannot be parsed was cut off by a power loss, so it is of another.
     fn load(path: &Path) -> io::Result<Option<Record>> {
-        let Some(bytes) = hostfile::if_exists(fs::read(path))? else { return Ok(None) };
+        let Some(bytes) = atomic_file::if_exists(fs::read(path))? else { return Ok(None) };
         let boot_id = fs::read_to_string(BOOT_ID)?;
         // Error ignored: an invalid record is of another boot.
         Ok(serde_json::from_slice::<Record>(&bytes).ok().filter(|record| record.boot_id == boot_id))

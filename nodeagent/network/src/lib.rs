@@ -33,12 +33,12 @@ use futures::future::BoxFuture;
 use hostnet::firewall::FirewallExceptions;
 use hostnet::links::{Mac, Netlink, VethEnd};
 use hostnet::{IpFamily, NetError};
-use network_core::firewall::pod_traffic;
-use network_core::host_networks::HostNetwork;
-use network_core::ipam::{Exhausted, HostLocalIpam, node_address};
-use network_core::peers::PodRoute;
-use network_core::probes::{Peer, ProbeReport};
-use network_core::{IpNet, NetworkConfig};
+use pod_network_core::firewall::pod_traffic;
+use pod_network_core::host_networks::HostNetwork;
+use pod_network_core::ipam::{Exhausted, HostLocalIpam, node_address};
+use pod_network_core::peers::PodRoute;
+use pod_network_core::probes::{Peer, ProbeReport};
+use pod_network_core::{IpNet, NetworkConfig};
 use tokio::sync::{Mutex, RwLock, watch};
 
 use cluster_filter::{ClusterFilter, FilterConfig};

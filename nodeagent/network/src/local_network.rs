@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use nix::sched::CloneFlags;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ const SUBNET_PREFIX: u8 = 24;
 /// Shortest prefix of a route that makes its destination unavailable, first and second choice. VPNs split the default
 /// route into parts, which are shorter than the first. Some VPNs have routes to all private networks; then a subnet in
 /// such a large network is used, because its own route is more specific.
-const USED_PREFIXES: [u8; 2] = [network_core::host_networks::MIN_PREFIX, 17];
+const USED_PREFIXES: [u8; 2] = [pod_network_core::host_networks::MIN_PREFIX, 17];
 
 /// Metric of the unreachable route for the service CIDR. It is high, so that any other route wins.
 pub const UNREACHABLE_METRIC: u32 = 4096;
@@ -206,7 +206,7 @@ pub fn set_link(node: &NodeNetns, up: bool) -> BoxFuture<'_, Result<(), LocalNet
 pub async fn cleanup_leftovers(state_dir: &Path) -> Result<(), LocalNetworkError> {
     let path = state_dir.join(STATE_FILE);
     let bytes =
-        hostfile::if_exists(fs::read(&path)).map_err(NetError::of(format!("read {}", path.display())))?;
+        atomic_file::if_exists(fs::read(&path)).map_err(NetError::of(format!("read {}", path.display())))?;
     let Some(bytes) = bytes else { return Ok(()) };
     match serde_json::from_slice::<LocalNetwork>(&bytes) {
         Ok(network) => down(&network).await,
@@ -279,7 +279,7 @@ fn save(network: &LocalNetwork) -> Result<(), NetError> {
     fs::create_dir_all(&network.state_dir).map_err(NetError::of(failed()))?;
     let path = network.state_dir.join(STATE_FILE);
     let bytes = serde_json::to_vec(network).map_err(NetError::of(failed()))?;
-    hostfile::write(&path, &bytes, Access::Umask, Durability::Unsynced).map_err(NetError::of(failed()))
+    atomic_file::write(&path, &bytes, Access::Umask, Durability::Unsynced).map_err(NetError::of(failed()))
 }
 
 /// Creates the bridge with its address. Returns its index.

@@ -1,4 +1,4 @@
-//! Probes other nodes over the pod network, and lets the kernel answer theirs. [`network_core::probes`] evaluates them.
+//! Probes other nodes over the pod network, and lets the kernel answer theirs. [`pod_network_core::probes`] evaluates them.
 //!
 //! A probe is an ICMP echo request from the node's own address in its pod CIDR to the probe address of the peer, so it
 //! takes the route or tunnel of pod traffic. Both addresses are on the device `orlop-probe`, which outlives the agent.
@@ -15,8 +15,8 @@ use std::time::Duration;
 use hostnet::icmp::EchoSocket;
 use hostnet::links::{Mac, Netlink};
 use hostnet::{IpNet, NetError};
-use network_core::ipam::node_address;
-use network_core::probes::{IDLE_PAUSE, Peer, ProbeReport, Prober, ROUND_INTERVAL, probe_address};
+use pod_network_core::ipam::node_address;
+use pod_network_core::probes::{IDLE_PAUSE, Peer, ProbeReport, Prober, ROUND_INTERVAL, probe_address};
 use tokio::sync::watch;
 
 use crate::NetworkError;

@@ -6,11 +6,11 @@ use std::path::Path;
 use hostnet::icmp::EchoSocket;
 use hostnet::links::Netlink;
 use hostnet::{IpNet, NetError};
-use network_core::host_networks::HostNetwork;
-use network_core::ipam::node_address;
-use network_core::peers::PodRoute;
-use network_core::probes::probe_address;
-use network_core::routes::{ROUND_INTERVAL, RouteProber};
+use pod_network_core::host_networks::HostNetwork;
+use pod_network_core::ipam::node_address;
+use pod_network_core::peers::PodRoute;
+use pod_network_core::probes::probe_address;
+use pod_network_core::routes::{ROUND_INTERVAL, RouteProber};
 
 use crate::{NetworkError, ROUTE_PROTOCOL, is_own_link};
 

@@ -45,9 +45,9 @@ use tokio::sync::{broadcast, watch};
 
 use crate::cgroup::{CgroupManager, NodeResources};
 pub use cleanup::{PurgeError, has_state, purge};
-use image::{ImageError, ImageStore};
+use image_store::{ImageError, ImageStore};
 use metadata::{ContainerPhase, ContainerRecord, RuntimePaths, SandboxRecord};
-use network::{ExistingPod, NetworkError, PodNetwork};
+use pod_network::{ExistingPod, NetworkError, PodNetwork};
 pub use network_hook::{NetworkHook, NetworkHookError};
 
 /// Configuration of a node's runtime.

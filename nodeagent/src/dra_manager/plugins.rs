@@ -9,7 +9,7 @@ use client::core::object::RestMapping;
 use client::params::{DeleteOptions, ListParams};
 use client::{Client, ClientError};
 use futures::future::BoxFuture;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use nodeagent_core::dra::claim_table::{ClaimRecord, PreparedDevice};
 use nodeagent_core::lifecycle::Cause;
@@ -261,5 +261,5 @@ fn check_result<T>(
 }
 
 fn write_drivers(file: &Path, names: &BTreeSet<String>) -> io::Result<()> {
-    hostfile::write(file, &serde_json::to_vec(names)?, Access::Umask, Durability::Synced)
+    atomic_file::write(file, &serde_json::to_vec(names)?, Access::Umask, Durability::Synced)
 }

@@ -52,7 +52,7 @@ fn failure(message: &str) -> Value {
 
 /// Answers the calls of the plugin.
 pub(super) async fn serve(node: &Arc<KubeletContext>) -> io::Result<()> {
-    hostfile::ignore_not_found(std::fs::remove_file(SOCKET))?;
+    atomic_file::ignore_not_found(std::fs::remove_file(SOCKET))?;
     let listener = UnixListener::bind(SOCKET).map_err(failed(SOCKET))?;
     loop {
         // The plugin reports an error of the connection.

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use api_typed::external_kubelet::LABEL;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ pub(super) fn failed(subject: &str) -> impl FnOnce(io::Error) -> io::Error {
 fn write(path: &str, content: &str) -> io::Result<()> {
     let dir = Path::new(path).with_file_name("");
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed(path))?;
-    hostfile::write(Path::new(path), content.as_bytes(), Access::Owner, Durability::Unsynced)
+    atomic_file::write(Path::new(path), content.as_bytes(), Access::Owner, Durability::Unsynced)
         .map_err(failed(path))
 }
 

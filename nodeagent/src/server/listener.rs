@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::request::Parts;
-use serving::{DelegatingAuth, Endpoint, Permission, Refusal, Response};
+use secure_serving::{DelegatingAuth, Endpoint, Permission, Refusal, Response};
 use tokio::net::TcpListener;
 
 use super::handle_request;
@@ -22,7 +22,7 @@ struct KubeletEndpoint {
 pub(crate) async fn run(pods: Arc<PodManager>) {
     let config = &pods.node.config;
     if let Some(address) = config.addresses.first().copied().zip(config.port).map(SocketAddr::from) {
-        serving::serve(
+        secure_serving::serve(
             address,
             KubeletEndpoint { auth: DelegatingAuth::new(pods.node.client.clone()), pods },
         )

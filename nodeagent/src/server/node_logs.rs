@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
 use rustix::fs::ResolveFlags;
-use serving::{TEXT, respond};
+use secure_serving::{TEXT, respond};
 
 use crate::container_file::Located;
 

@@ -22,7 +22,7 @@ use nodeagent_core::eviction::Signal;
 use nodeagent_core::network_files;
 use nodeagent_core::pod;
 use nodeagent_core::volume::usage::VolumeUsage;
-use serving::{TEXT, respond};
+use secure_serving::{TEXT, respond};
 use tokio::sync::Semaphore;
 
 use crate::config::NetworkObserver;
@@ -200,7 +200,7 @@ async fn written_bytes(node: &KubeletContext, pod: &Pod) -> Result<BTreeMap<Stri
         for name in names {
             let size = volumes::written_bytes(&volumes::volume_dir(&pod_dir, &name), since, deadline);
             // The directory is missing if the volume is not set up yet.
-            sizes.extend(hostfile::if_exists(size)?.map(|size| (name, size)));
+            sizes.extend(atomic_file::if_exists(size)?.map(|size| (name, size)));
         }
         Ok(sizes)
     };
@@ -245,7 +245,7 @@ fn volume_files(node: &KubeletContext) -> io::Result<BTreeMap<String, u64>> {
 
     let mut files = BTreeMap::new();
     for (name, volume) in volumes.chain(replicas) {
-        let Some(metadata) = hostfile::if_exists(volume.path().metadata())? else { continue };
+        let Some(metadata) = atomic_file::if_exists(volume.path().metadata())? else { continue };
         let modified = metadata.modified()?;
 
         // The time is in the future if the clock was set back.

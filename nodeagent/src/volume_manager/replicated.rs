@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use api_typed::local_volume::{DRIVER, NODE_ATTRIBUTE};
-use hostfile::{Durability, ignore_not_found};
+use atomic_file::{Durability, ignore_not_found};
 use volume_store::loop_volume::{Content, LoopVolume};
 use nodeagent_core::replication::assignments::{Assignments, MountRefusal};
 use nodeagent_core::replication::{Access, ReplicatedVolume, Saved};
@@ -39,9 +39,9 @@ pub(super) fn load(config: &KubeletConfig) -> Assignments {
 pub(crate) fn save(state_dir: &Path, saved: &BTreeMap<String, Saved>) -> io::Result<()> {
     let path = state_dir.join(ASSIGNMENTS_FILE);
     if saved.is_empty() {
-        return ignore_not_found(fs::remove_file(path).and_then(|()| hostfile::sync_dir(state_dir)));
+        return ignore_not_found(fs::remove_file(path).and_then(|()| atomic_file::sync_dir(state_dir)));
     }
-    hostfile::write(&path, &serde_json::to_vec(saved)?, hostfile::Access::Owner, Durability::Synced)
+    atomic_file::write(&path, &serde_json::to_vec(saved)?, atomic_file::Access::Owner, Durability::Synced)
 }
 
 impl VolumeManager {

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use hostfile::ignore_not_found;
+use atomic_file::ignore_not_found;
 use nodeagent_core::lifecycle::ReleaseVolumesError;
 use nodeagent_core::volume::mount_table::{MountTable, Phase, Record};
 use nodeagent_core::volume::spec;

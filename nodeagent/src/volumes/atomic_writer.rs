@@ -54,7 +54,7 @@ pub(crate) fn write(
     let new_version = new_version.keep();
     let name = new_version.file_name().unwrap_or_default();
     let next = dir.join(NEW_DATA_DIR);
-    hostfile::ignore_not_found(fs::remove_file(&next))?;
+    atomic_file::ignore_not_found(fs::remove_file(&next))?;
     symlink(name, &next)?;
     fs::rename(&next, dir.join(DATA_DIR))?;
     update_symlinks(dir, files)?;

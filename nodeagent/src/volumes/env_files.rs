@@ -54,7 +54,7 @@ pub(crate) fn read_env_files(
 /// the volume were the root directory.
 fn read(volume: &Path, path: &str, limit: usize) -> io::Result<Option<Vec<u8>>> {
     let found = Located::find(volume, Path::new(path), ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV);
-    let Some(found) = hostfile::if_exists(found)? else { return Ok(None) };
+    let Some(found) = atomic_file::if_exists(found)? else { return Ok(None) };
     let mut content = Vec::new();
     found.open()?.take(limit as u64 + 1).read_to_end(&mut content)?;
     if content.len() > limit {

@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api_admin::certificates::cluster_of_pem;
-use api_admin::restored_cluster::server_name;
+use admin_types::certificates::cluster_of_pem;
+use admin_types::restored_cluster::server_name;
 use client::Client;
 use config::cluster_network::ClusterNetwork;
 use config::host_address::AddressHistory;
@@ -118,7 +118,7 @@ impl AgentConfig {
     /// When a file cannot be deleted.
     pub fn delete_identity(&self, path: &Path) -> Result<()> {
         for path in [&*self.certificate, &*self.key, &*self.ca_file, path] {
-            hostfile::ignore_not_found(std::fs::remove_file(path))
+            atomic_file::ignore_not_found(std::fs::remove_file(path))
                 .with_context(|| format!("removing {}", path.display()))?;
         }
         Ok(())
@@ -127,7 +127,7 @@ impl AgentConfig {
     /// Returns the period in which the agent's certificate is valid; `None` if it cannot be read.
     pub fn validity(&self) -> Option<Validity> {
         let (not_before, not_after) =
-            api_admin::certificates::validity(std::fs::read(&self.certificate).ok()?)?;
+            admin_types::certificates::validity(std::fs::read(&self.certificate).ok()?)?;
         Some(Validity { not_before, not_after })
     }
 

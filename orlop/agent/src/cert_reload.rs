@@ -4,8 +4,8 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
-use api_admin::certificates;
-use api_admin::keys::{ANNOTATION, KeyReport};
+use admin_types::certificates;
+use admin_types::keys::{ANNOTATION, KeyReport};
 use client::Client;
 use client::core::writes::PatchType;
 use client::params::Patch;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use admin_client::{clock_skew_warning, post};
 use anyhow::{Context, Result};
-use api_admin::certificates::cluster_of_pem;
-use api_admin::{CA, CERTIFICATE, JoinNodeRequest, JoinNodeResponse};
+use admin_types::certificates::cluster_of_pem;
+use admin_types::{CA, CERTIFICATE, JoinNodeRequest, JoinNodeResponse};
 use client::core::clock::ClockReading;
 use client::{Client, ClientError, clock};
 use config::data_dir::write_private;
@@ -183,7 +183,7 @@ pub fn signing_request(name: &str) -> Result<(String, JoinNodeRequest)> {
 pub fn finish_interrupted(file: &AgentConfig) -> Result<()> {
     let path = pending_path(file);
     let context = || format!("installing the renewed certificate in {}", path.display());
-    let Some(content) = hostfile::if_exists(std::fs::read(&path)).with_context(context)? else {
+    let Some(content) = atomic_file::if_exists(std::fs::read(&path)).with_context(context)? else {
         return Ok(());
     };
     let identity: Identity = serde_json::from_slice(&content).with_context(context)?;

@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use ::image::disk_space::{self, Amounts};
-use ::image::{ApiResponse, ApiServer, BlobStore, ImageStore};
+use image_store::disk_space::{self, Amounts};
+use image_store::{ApiResponse, ApiServer, BlobStore, ImageStore};
 use anyhow::{Context, Result};
 use client::Client;
 use client::kube::client::Body;

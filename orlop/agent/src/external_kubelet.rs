@@ -14,7 +14,7 @@ pub(crate) fn check_unchanged(state_dir: &Path, is_new: bool, is_external: bool)
     if is_new && is_external {
         config::data_dir::write_private(&marker, b"")?;
     } else if is_new {
-        hostfile::ignore_not_found(std::fs::remove_file(&marker))?;
+        atomic_file::ignore_not_found(std::fs::remove_file(&marker))?;
     }
 
     let first = if is_external { "without" } else { "with" };

@@ -9,7 +9,7 @@ use client::event_recorder::EventRecorder;
 use config::cluster_network::ClusterNetwork;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ObjectReference;
-use network_core::host_networks::{Overlap, find_overlaps};
+use pod_network_core::host_networks::{Overlap, find_overlaps};
 use tracing::warn;
 
 /// How often a running node looks for overlaps.
@@ -74,7 +74,7 @@ pub(crate) async fn report(
 }
 
 async fn overlaps(cluster: &ClusterNetwork, netns: Option<PathBuf>) -> Result<Vec<Overlap>> {
-    let host = network::host_networks(netns.as_deref()).await?;
+    let host = pod_network::host_networks(netns.as_deref()).await?;
     // A node with its own network namespace has no WireGuard.
     let overlay = if netns.is_none() { cluster.overlay_cidrs()? } else { Vec::new() };
     Ok(find_overlaps(&cluster.pod_cidrs()?, &cluster.service_cidrs()?, &overlay, &host))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use image::{ImageRecord, ImageStore, ImageStoreConfig};
+use image_store::{ImageRecord, ImageStore, ImageStoreConfig};
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use config::data_dir::{self, DataDir};

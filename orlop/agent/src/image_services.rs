@@ -10,7 +10,7 @@ use builder::{Builder, ContainerApi, Containers};
 use cri::RuntimeError;
 use cri::build::{BuildPod, ContainerFiles};
 use futures::future::BoxFuture;
-use image::{BlobStore, ImageStore, ImageStoreConfig, SelfImage};
+use image_store::{BlobStore, ImageStore, ImageStoreConfig, SelfImage};
 use nodeagent::ImageServices;
 use runtime::EmbeddedRuntime;
 use tokio::io::DuplexStream;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use admin_client::{BootstrapClient, JoinToken};
 use anyhow::{Context, Result, bail};
-use api_admin::{JOIN_NODE, JoinNodeResponse};
+use admin_types::{JOIN_NODE, JoinNodeResponse};
 use clap::Args;
 use config::data_dir::write_private;
 use k8s_openapi::api::core::v1::Node;

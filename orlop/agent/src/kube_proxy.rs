@@ -64,7 +64,7 @@ async fn run_proxy(arguments: ProxyArgs) -> Result<()> {
     let dns = host_dns::follow(arguments.resolv_conf.clone(), networks.dns_ips());
     let version = env!("CARGO_PKG_VERSION");
     let metrics = arguments.metrics_bind_address;
-    tokio::spawn(serving::component::serve_insecure(metrics));
+    tokio::spawn(secure_serving::component::serve_insecure(metrics));
     let server = client.server_url();
     tracing::info!(target: "orlop::process", version, node = name, server, %metrics, "kube-proxy started");
     let config = config(name, &networks, arguments.node_ip, None, dns.upstream)?;

@@ -15,10 +15,10 @@ use hostnet::ruleset_monitor::RulesetMonitor;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
-use network::forwarding::ClosedLink;
-use network_core::peers::{PeerPlan, PodRoute, plan_peers};
-use network_core::routes::allowed_routes;
-use network_core::{NetworkConfig, OverlayConfig};
+use pod_network::forwarding::ClosedLink;
+use pod_network_core::peers::{PeerPlan, PodRoute, plan_peers};
+use pod_network_core::routes::allowed_routes;
+use pod_network_core::{NetworkConfig, OverlayConfig};
 use nodeagent_core::pod_network::node_claim;
 use runtime::EmbeddedRuntime;
 use tokio::sync::watch;
@@ -99,7 +99,7 @@ impl NodeNetwork {
             for cidr in &self.config.cluster_cidrs {
                 let dir = state_dir.to_owned();
                 let family = IpFamily::of(*cidr);
-                let closed = tokio::task::spawn_blocking(move || network::forwarding::record(&dir, family));
+                let closed = tokio::task::spawn_blocking(move || pod_network::forwarding::record(&dir, family));
                 self.closed_links.extend(closed.await??);
             }
         }

@@ -45,7 +45,7 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
     for (dir, path, file, _lock) in stopped {
         nodeagent::remove_pod_logs(&dir).context("removing the logs of pods")?;
         // Before the rules are removed that limit what the host forwards.
-        let added = network::forwarding::restore(&dir)?;
+        let added = pod_network::forwarding::restore(&dir)?;
         if !added.is_empty() {
             eprintln!(
                 "IP forwarding stays on, because these network devices were added while it was on: {}; if nothing needs it, run `sysctl -w net.ipv4.ip_forward=0`",

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use api_admin::restored_cluster::RestoredCluster;
-use api_admin::{JOIN_NODE, JoinNodeResponse};
+use admin_types::restored_cluster::RestoredCluster;
+use admin_types::{JOIN_NODE, JoinNodeResponse};
 use client::Client;
 use config::data_dir::{self, DataDir};
 use futures::future::BoxFuture;

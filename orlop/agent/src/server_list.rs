@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use api_admin::restored_cluster::OTHER_CLUSTER;
+use admin_types::restored_cluster::OTHER_CLUSTER;
 use client::{Client, ClientError, SharedInformer};
 use config::server_discovery::{self, SEARCH_INTERVAL};
 use http::Method;
@@ -203,7 +203,7 @@ async fn check(file: &AgentConfig, address: &str) -> Option<Result<String, Clien
 }
 
 async fn read_ca(client: &Client) -> Option<Result<String, ClientError>> {
-    let request = Client::new_request(Method::GET, api_admin::CA).ok()?;
+    let request = Client::new_request(Method::GET, admin_types::CA).ok()?;
     // Error ignored: it is the timeout.
     tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request)).await.ok()
 }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, bail, ensure};
-use api_admin::restored_cluster::{RestoreMode, RestoredCluster};
+use admin_types::restored_cluster::{RestoreMode, RestoredCluster};
 use cidr_core::{IpFamily, IpNet, nth, overlap};
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,9 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api_admin::data_dir::ADMIN_KUBECONFIG;
-pub use api_admin::data_dir::{DATA_DIR, DATA_DIR_VARIABLE};
-use hostfile::{Access, Durability};
+use admin_types::data_dir::ADMIN_KUBECONFIG;
+pub use admin_types::data_dir::{DATA_DIR, DATA_DIR_VARIABLE};
+use atomic_file::{Access, Durability};
 
 /// Lock file in a node's directory, held by its agent.
 pub const AGENT_LOCK: &str = "agent.lock";
@@ -20,8 +20,8 @@ pub const AGENT_FILE: &str = "agent.json";
 /// If the file cannot be written.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<()> {
     // A key that a killed process has left behind would outlast its rotation.
-    hostfile::remove_leftovers(path);
-    hostfile::write(path, content, Access::Owner, Durability::Synced)
+    atomic_file::remove_leftovers(path);
+    atomic_file::write(path, content, Access::Owner, Durability::Synced)
         .with_context(|| format!("{}: writing failed", path.display()))
 }
 
@@ -134,7 +134,7 @@ impl DataDir {
     /// When the directory cannot be read.
     pub fn holds_store(&self) -> Result<bool> {
         let store = self.store();
-        for entry in hostfile::entries(&store).with_context(|| format!("reading {}", store.display()))? {
+        for entry in atomic_file::entries(&store).with_context(|| format!("reading {}", store.display()))? {
             let name = entry.file_name();
             let name = name.to_string_lossy();
             if (name.starts_with("checkpoint-") || name.starts_with("log-")) && !name.ends_with(".partial") {

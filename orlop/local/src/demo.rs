@@ -16,7 +16,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::stop_signals::StopSignals;
 use crate::up::{LocalCluster, RuntimeKind, UpArgs};
-use agent::doctor;
+use agent_process::doctor;
 use cluster::DemoCluster;
 use config::data_dir::DataDir;
 use report::DemoReport;

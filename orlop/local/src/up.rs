@@ -22,20 +22,20 @@ use hostnet::Ipv4Net;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
-use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
+use pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use nodeagent_core::node_readiness::is_ready_since;
 
 use crate::stop_signals::StopSignals;
 use crate::timeouts;
-use agent::HostArgs;
-use agent::doctor;
+use agent_process::HostArgs;
+use agent_process::doctor;
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::{self, DataDir};
 use config::lock_file;
 use control_plane::LocalControlPlane;
 use nodes::AgentSupervisor;
-use server::control_plane_args::ControlPlaneArgs;
-use server::server_config::ServerConfig;
+use server_process::control_plane_args::ControlPlaneArgs;
+use server_process::server_config::ServerConfig;
 use servers::ServerSupervisor;
 
 /// Time to wait for processes of a killed `orlop up` to exit. Longer than their own stop timeout.
@@ -442,7 +442,7 @@ fn clear_leftovers(layout: &DataDir) -> Result<()> {
 
 /// Returns the entries of a directory; none if it does not exist.
 fn dir_entries(path: &Path) -> Result<Vec<PathBuf>> {
-    let entries = hostfile::entries(path).with_context(|| format!("reading {}", path.display()))?;
+    let entries = atomic_file::entries(path).with_context(|| format!("reading {}", path.display()))?;
     Ok(entries.iter().map(std::fs::DirEntry::path).collect())
 }
 

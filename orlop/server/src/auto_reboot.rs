@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use api_admin::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
+use admin_types::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::reboot::{DRAIN_TIMEOUT, OVERDUE, Phase, REBOOT, Reboot, SETTINGS, Settings, Step, next_step};
 use client::core::writes::PatchType;
@@ -67,7 +67,7 @@ fn record<T: DeserializeOwned>(map: Option<&ConfigMap>) -> serde_json::Result<Op
 async fn step(client: &Client, settings: Option<&Settings>, drained: &mut Option<String>) -> Result<bool> {
     let last_drained = drained.take();
     let nodes = client.list::<Node>(None, &ListParams::all()).await?.items;
-    let members = Members { list: client.get_path(api_admin::MEMBERS).await?, expected_index: 0 };
+    let members = Members { list: client.get_path(admin_types::MEMBERS).await?, expected_index: 0 };
     // `enable` has asked for the outage of a cluster with fewer than three servers.
     let may_stop_server = members.fault_tolerance() > 0 || members.voters() < 3;
 

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use admin::backup::settings::{ACTIVE, CANDIDATE, Settings};
+use admin_commands::backup::settings::{ACTIVE, CANDIDATE, Settings};
 use anyhow::Result;
-use api_admin::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, CandidateResult, MAX_MESSAGE_CHARS};
+use admin_types::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, CandidateResult, MAX_MESSAGE_CHARS};
 use client::{Client, InformerFactory};
 use k8s_openapi::api::core::v1::ConfigMap;
 

@@ -9,12 +9,12 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::backup::settings::{self, ACTIVE, Settings};
-use admin::backup::{PIPE_VARIABLE, READ_ONLY_VARIABLE, ServerCommand, TARGET_VARIABLE};
+use admin_commands::backup::settings::{self, ACTIVE, Settings};
+use admin_commands::backup::{PIPE_VARIABLE, READ_ONLY_VARIABLE, ServerCommand, TARGET_VARIABLE};
 use anyhow::{Context as _, Result, bail, ensure};
 use api::status::{GroupResource, Status};
-use api_admin::backup_command::{KEEPALIVE_INTERVAL, Output, SECRET};
-use api_admin::leader_records::NAMESPACE;
+use admin_types::backup_command::{KEEPALIVE_INTERVAL, Output, SECRET};
+use admin_types::leader_records::NAMESPACE;
 use api_typed::object::ObjectKey;
 use apiserver::{BackupCall, BackupRunner};
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};

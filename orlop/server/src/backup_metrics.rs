@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use api_admin::leader_records::BackupRecord;
+use admin_types::leader_records::BackupRecord;
 use api_typed::object::Object as _;
 use backup_core::condition::state_of;
 use client::core::reflector::CacheChange;

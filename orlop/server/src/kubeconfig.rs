@@ -10,7 +10,7 @@ use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority, kubeconfig};
 use clap::Args;
 use kubectl::RunningCommand;
 
-use admin::local_error;
+use admin_commands::local_error;
 use config::data_dir::{self, DataDir};
 
 /// Create a kubeconfig with a client certificate. Run it on a server

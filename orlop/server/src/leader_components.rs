@@ -11,7 +11,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use api::component::certificate_request::CertificateRequest;
 use api::rbac::ComponentRole;
-use api_admin::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE, SERVER_LEASE};
+use admin_types::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE, SERVER_LEASE};
 use apiserver::pki::CertificateAuthority;
 use apiserver::{Identity, InProcessService, Registry, User};
 use cidr_core::{IpFamily, IpNet};

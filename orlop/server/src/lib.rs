@@ -31,8 +31,8 @@ pub mod toleration_args;
 mod upgrades;
 
 use admin_client::{BootstrapClient, JoinToken};
-use api_admin::restored_cluster::server_name;
-use api_admin::{JOIN_SERVER, JoinServerRequest};
+use admin_types::restored_cluster::server_name;
+use admin_types::{JOIN_SERVER, JoinServerRequest};
 use apiserver::keys::JoinServerResponse;
 use futures::future::LocalBoxFuture;
 
@@ -40,8 +40,8 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use agent::server_agent::{HostNode, ServerAgent, parent_exit};
-use agent::{NodeArgs, OwnServer};
+use agent_process::server_agent::{HostNode, ServerAgent, parent_exit};
+use agent_process::{NodeArgs, OwnServer};
 use anyhow::{Context, Result, bail, ensure};
 use apiserver::node_names::server_node_user;
 use apiserver::pki::CertificateAuthority;
@@ -406,7 +406,7 @@ async fn load_or_join(arguments: &mut ServerArgs, layout: &DataDir) -> Result<Se
         }
         None => {
             let file = init_cluster(arguments, name)?;
-            agent::host_networks::check_for_new_cluster(&file.networks).await?;
+            agent_process::host_networks::check_for_new_cluster(&file.networks).await?;
             file
         }
     };

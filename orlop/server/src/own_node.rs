@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use agent::server_agent::{HostNode, NodeIdentity, ServerAgent};
+use agent_process::server_agent::{HostNode, NodeIdentity, ServerAgent};
 use anyhow::{Context, Result};
 use clap::Args;
 use client::Client;
@@ -164,7 +164,7 @@ async fn supervise(
     if !has_identity {
         let data_dir = agent.data_dir.clone();
         if let Ok(Err(problem)) =
-            tokio::task::spawn_blocking(move || agent::doctor::first_problem(&data_dir)).await
+            tokio::task::spawn_blocking(move || agent_process::doctor::first_problem(&data_dir)).await
         {
             error!("this server runs no pods: {problem}. For a server without pods, set --disable-agent");
             return;

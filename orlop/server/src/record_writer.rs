@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use api_admin::leader_records::{self, KEY, NAMESPACE};
+use admin_types::leader_records::{self, KEY, NAMESPACE};
 use client::Client;
 use client::core::writes::Precondition;
 use client::params::DeleteOptions;

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use admin::backup::BackupContents;
+use admin_commands::backup::BackupContents;
 use anyhow::{Context, Result, bail, ensure};
-use api_admin::restored_cluster::RestoreMode;
+use admin_types::restored_cluster::RestoreMode;
 use apiserver::keys::{KeyRotation, Keyring};
 use apiserver::pki::{self, CertificateAuthority};
 use apiserver::restored_cluster;

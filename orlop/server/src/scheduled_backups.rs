@@ -6,10 +6,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use admin::backup::settings::{ACTIVE, DEFAULT_SCHEDULE, Settings, default_verify_interval};
+use admin_commands::backup::settings::{ACTIVE, DEFAULT_SCHEDULE, Settings, default_verify_interval};
 use api::cron::Schedule;
 use api::flag_duration::parse_duration;
-use api_admin::leader_records::{self, BackupRecord, MAX_MESSAGE_CHARS};
+use admin_types::leader_records::{self, BackupRecord, MAX_MESSAGE_CHARS};
 use backup::Location;
 use clap::Args;
 use client::core::clock::StepDetector;

@@ -33,7 +33,7 @@ impl ServerConfig {
     pub fn read(layout: &DataDir) -> Result<Option<ServerConfig>> {
         let path = layout.server();
         let context = || format!("reading {}", path.display());
-        let content = hostfile::if_exists(fs::read(&path)).with_context(context)?;
+        let content = atomic_file::if_exists(fs::read(&path)).with_context(context)?;
         content.map(|bytes| serde_json::from_slice(&bytes).with_context(context)).transpose()
     }
 

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use api_admin::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE};
+use admin_types::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE};
 use clap::Args;
 use client::Client;
 use client::core::leader_election::LeaderTerm;
@@ -135,7 +135,7 @@ async fn run_controller_manager(arguments: ControllerManagerArgs) -> Result<()> 
 fn start_serving(component: &str, client: &Client, address: SocketAddr) {
     let address = (address.port() != 0).then_some(address);
     if let Some(address) = address {
-        tokio::spawn(serving::component::serve_secure(address, client.clone()));
+        tokio::spawn(secure_serving::component::serve_secure(address, client.clone()));
     }
     let version = env!("CARGO_PKG_VERSION");
     let server = client.server_url();

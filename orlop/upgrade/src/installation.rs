@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use upgrade_core::api::{Phase, Progress};
@@ -91,7 +91,7 @@ pub fn forget_cluster_version(data_dir: &Path) -> Result<()> {
     match fs::remove_file(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed
-            .and_then(|()| hostfile::sync_dir(&data_dir.join(DIR)))
+            .and_then(|()| atomic_file::sync_dir(&data_dir.join(DIR)))
             .with_context(|| format!("cannot remove {}", path.display())),
     }
 }
@@ -203,8 +203,8 @@ impl Installation {
     fn write(&self, path: &Path, content: &[u8]) -> Result<()> {
         let write = || {
             fs::create_dir_all(&self.dir)?;
-            self.dir.parent().map_or(Ok(()), hostfile::sync_dir)?;
-            hostfile::write(path, content, Access::Owner, Durability::Synced)
+            self.dir.parent().map_or(Ok(()), atomic_file::sync_dir)?;
+            atomic_file::write(path, content, Access::Owner, Durability::Synced)
         };
         write().with_context(|| format!("cannot write {}", path.display()))
     }
@@ -223,7 +223,7 @@ impl Installation {
             fs::copy(source, &candidate)?;
             fs::set_permissions(&candidate, fs::Permissions::from_mode(0o755))?;
             File::open(&candidate)?.sync_all()?;
-            candidate.ancestors().skip(1).take(2).try_for_each(hostfile::sync_dir)
+            candidate.ancestors().skip(1).take(2).try_for_each(atomic_file::sync_dir)
         };
         copy().with_context(|| format!("cannot write {}", candidate.display()))
     }
@@ -231,7 +231,7 @@ impl Installation {
     pub(crate) fn commit_step(&self, marker: &Marker, step: CommitStep) -> Result<()> {
         match step {
             CommitStep::Replace => fs::rename(self.candidate(), &self.installed)
-                .and_then(|()| self.installed.parent().map_or(Ok(()), hostfile::sync_dir))
+                .and_then(|()| self.installed.parent().map_or(Ok(()), atomic_file::sync_dir))
                 .with_context(|| format!("cannot replace {}", self.installed.display())),
             CommitStep::RecordDone => self.record(marker, Phase::Done),
         }

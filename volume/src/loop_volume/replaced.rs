@@ -30,7 +30,7 @@ pub fn list(node_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
 
 fn list_in(volumes_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
     let mut files = Vec::new();
-    for entry in hostfile::entries(&volumes_dir.join(REPLACED_DIR))? {
+    for entry in atomic_file::entries(&volumes_dir.join(REPLACED_DIR))? {
         let number = entry.file_name().to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
         // Another thread may have deleted or recovered the file.
         if let (Some(number), Ok(metadata)) = (number, entry.metadata()) {
@@ -44,7 +44,7 @@ fn list_in(volumes_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
 impl ReplacedFile {
     /// Deletes the file. Succeeds if it does not exist.
     pub fn delete(&self) -> io::Result<()> {
-        hostfile::ignore_not_found(fs::remove_file(&self.path))
+        atomic_file::ignore_not_found(fs::remove_file(&self.path))
     }
 }
 

@@ -54,7 +54,7 @@ impl Files {
     /// Reads a file. `None` if it does not exist.
     fn read<T: DeserializeOwned>(&self, extension: &str) -> io::Result<Option<T>> {
         let path = self.path(extension);
-        let Some(bytes) = hostfile::if_exists(fs::read(&path))? else { return Ok(None) };
+        let Some(bytes) = atomic_file::if_exists(fs::read(&path))? else { return Ok(None) };
         let decoded = serde_json::from_slice(&bytes);
         decoded.map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
     }
@@ -74,7 +74,7 @@ impl Files {
 
     /// Deletes a file durably. It writes nothing if the file does not exist.
     fn remove(&self, extension: &str) -> io::Result<()> {
-        let removed = hostfile::if_exists(fs::remove_file(self.path(extension)))?;
+        let removed = atomic_file::if_exists(fs::remove_file(self.path(extension)))?;
         removed.map_or(Ok(()), |()| self.replica.sync_dirs())
     }
 

@@ -75,7 +75,7 @@ pub fn take(snapshots: &[Snapshot], freezer: &Freezer, freeze_timeout: Duration)
 /// Thaws the file systems that a killed process has left frozen, and deletes its incomplete snapshots. Processes that
 /// write to a frozen file system cannot even be killed.
 pub fn recover(node_dir: &Path) -> io::Result<()> {
-    let entries = hostfile::entries(&node_dir.join(SNAPSHOTS_DIR))?;
+    let entries = atomic_file::entries(&node_dir.join(SNAPSHOTS_DIR))?;
     let mut partial: Vec<PathBuf> = entries.iter().map(fs::DirEntry::path).collect();
     partial.retain(|path| path.extension() == Some(PARTIAL.as_ref()));
     if partial.is_empty() {

@@ -6,8 +6,8 @@
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
-pub use api_admin::SERVER_NAME;
-use api_admin::bootstrap_token;
+pub use admin_types::SERVER_NAME;
+use admin_types::bootstrap_token;
 use client::kube;
 use client::{Client, ClientError};
 use futures::StreamExt as _;
@@ -164,7 +164,7 @@ impl BootstrapClient {
         config.accept_invalid_certs = true;
         let unverified = Client::from_config(config)?;
         let context = || format!("getting the CA certificate from {server}");
-        let request = Client::new_request(Method::GET, api_admin::CA)?;
+        let request = Client::new_request(Method::GET, admin_types::CA)?;
         let (date, bundle) = unverified.request_with_date(request).await.with_context(context)?;
         let Some(ca) = find_ca(&bundle, &token.hash)? else {
             bail!(
@@ -184,7 +184,7 @@ impl BootstrapClient {
         Ok(BootstrapClient { client: Client::from_config(config)?, server: server.to_owned() })
     }
 
-    /// Sends a POST request to one of the paths in [`api_admin`].
+    /// Sends a POST request to one of the paths in [`admin_types`].
     ///
     /// # Errors
     /// When the server rejects the request or does not respond.
@@ -198,7 +198,7 @@ impl BootstrapClient {
     }
 }
 
-/// Sends a POST request to one of the paths in [`api_admin`].
+/// Sends a POST request to one of the paths in [`admin_types`].
 ///
 /// # Errors
 /// When the server rejects the request or does not respond.

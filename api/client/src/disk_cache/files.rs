@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hostfile::{Access, Durability, ignore_not_found};
+use atomic_file::{Access, Durability, ignore_not_found};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{Digest, SHA256, digest};
 
@@ -62,7 +62,7 @@ impl CacheFiles {
 
     /// Returns the content of an entry, or `None` if it does not exist.
     pub(super) fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let Some(mut file) = hostfile::if_exists(fs::read(self.path(name)))? else { return Ok(None) };
+        let Some(mut file) = atomic_file::if_exists(fs::read(self.path(name)))? else { return Ok(None) };
         let key = fs::read(key_path(&self.dir));
         let key =
             parse_key(&key.map_err(|error| io::Error::other(format!("cannot read its key: {error}")))?)?;
@@ -91,7 +91,7 @@ impl CacheFiles {
         match fs::read(&path).and_then(|bytes| parse_key(&bytes)) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
                 let bytes: [u8; 32] = rand::random();
-                hostfile::write(&path, &bytes, Access::Owner, Durability::Synced)?;
+                atomic_file::write(&path, &bytes, Access::Owner, Durability::Synced)?;
                 parse_key(&bytes)
             }
             key => key,
@@ -115,7 +115,7 @@ impl CacheWriter {
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), files.context(name), &mut sealed)
             .map_err(|_| io::Error::other("the entry is too large"))?;
         let file = [&nonce[..], &sealed[..]].concat();
-        hostfile::write(&files.path(name), &file, Access::Owner, Durability::Synced)?;
+        atomic_file::write(&files.path(name), &file, Access::Owner, Durability::Synced)?;
         self.key = Some(key);
         self.written.insert(name.to_owned(), digest);
         Ok(())

@@ -1,7 +1,7 @@
 //! NamespaceRestore: rejects new objects that the unfinished restore of their namespace must create first, pods whose
 //! claims do not have their data yet, and revisions of Apps while data is replaced. Kubernetes does not have this plugin.
 
-use api_admin::restore::{RESTORING, RestoreLock};
+use admin_types::restore::{RESTORING, RestoreLock};
 
 use super::plugin::prelude::*;
 use crate::cluster_state::orlop_registry::{APPS, GROUP};

@@ -53,7 +53,7 @@ pub(crate) struct Admission<'a> {
     pub warnings: Vec<String>,
     /// Random characters for names that plugins generate in a new object.
     pub name_suffix: String,
-    /// Whether a restore creates the object: see [`api_admin::restore::RESTORE`].
+    /// Whether a restore creates the object: see [`admin_types::restore::RESTORE`].
     pub is_restore: bool,
     pub(super) reinvocation: Reinvocation,
 }

@@ -2,7 +2,7 @@
 //! namespaces of logins for previews (ADR 081). Kubernetes does not have this plugin.
 
 use api::registry::ResourceRegistry;
-use api_admin::logins::preview_prefix;
+use admin_types::logins::preview_prefix;
 use api_typed::preview::{CREATOR, RENEWED, TTL};
 use store_core::{Compare, Condition, Txn};
 

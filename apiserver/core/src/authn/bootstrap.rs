@@ -5,7 +5,7 @@
 //! revoked like any other object.
 
 use api::status::Status;
-use api_admin::bootstrap_token::{GROUP, SECRET_PREFIX, SECRET_TYPE, SINGLE_USE};
+use admin_types::bootstrap_token::{GROUP, SECRET_PREFIX, SECRET_TYPE, SINGLE_USE};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;

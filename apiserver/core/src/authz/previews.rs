@@ -1,7 +1,7 @@
 //! What a login for previews may do beyond the RoleBindings in its namespaces (ADR 081).
 
 use api::kinds;
-use api_admin::logins::preview_prefix;
+use admin_types::logins::preview_prefix;
 use api_typed::preview::CREATOR;
 use store_core::Snapshot;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use api::kind::{Access, DefaultRole};
 use api::registry::{ResourceRegistry, ResourceVerb};
-use api_admin::logins;
+use admin_types::logins;
 use api_typed::network_attachment;
 use serde_json::{Value, json};
 
@@ -188,7 +188,7 @@ const DISCOVERY: &[&str] = &[
 ];
 const MONITORING: &[&str] =
     &["/healthz", "/healthz/*", "/livez", "/livez/*", "/metrics", "/metrics/slis", "/readyz", "/readyz/*"];
-const PUBLIC_INFO: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version/", api_admin::CA];
+const PUBLIC_INFO: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version/", admin_types::CA];
 const ISSUER_DISCOVERY: &[&str] = &[
     "/.well-known/openid-configuration",
     "/.well-known/openid-configuration/",
@@ -283,10 +283,10 @@ fn system_roles() -> Vec<(&'static str, Vec<Value>)> {
         ("system:node-proxier", rules_of(NODE_PROXIER)),
         ("system:orlop:proxy-synced-revision", rules_of(SYNCED_REVISION)),
         ("system:kube-dns", rules_of(DNS)),
-        ("system:orlop:join-node", vec![posts(api_admin::JOIN_NODE)]),
-        ("system:orlop:join-server", vec![posts(api_admin::JOIN_SERVER)]),
+        ("system:orlop:join-node", vec![posts(admin_types::JOIN_NODE)]),
+        ("system:orlop:join-server", vec![posts(admin_types::JOIN_SERVER)]),
         ("system:orlop:renew-login", vec![posts(logins::RENEW)]),
-        ("system:orlop:renew-certificate", vec![posts(api_admin::CERTIFICATE)]),
+        ("system:orlop:renew-certificate", vec![posts(admin_types::CERTIFICATE)]),
         (
             "system:orlop:upgrade-node",
             vec![posts("/orlop/v1/upgrade/report"), paths(&["/orlop/v1/upgrade/binaries/*"])],
@@ -313,8 +313,8 @@ fn bindings() -> Vec<(&'static str, Value)> {
         binding("system:volume-scheduler", &[user("system:kube-scheduler")]),
         binding("system:monitoring", &[group("system:monitoring")]),
         binding("system:node-proxier", &[user(KUBE_PROXY)]),
-        binding("system:orlop:join-node", &[group(api_admin::NODE_BOOTSTRAPPERS)]),
-        binding("system:orlop:join-server", &[group(api_admin::SERVER_BOOTSTRAPPERS)]),
+        binding("system:orlop:join-node", &[group(admin_types::NODE_BOOTSTRAPPERS)]),
+        binding("system:orlop:join-server", &[group(admin_types::SERVER_BOOTSTRAPPERS)]),
         binding("system:orlop:renew-certificate", &[group(NODES)]),
         binding("system:orlop:upgrade-node", &[group(NODES)]),
         binding("system:cluster-trust-bundle-discovery", &[group("system:serviceaccounts")]),

@@ -3,7 +3,7 @@
 
 use api::status::Status;
 use api::{conversion, kinds};
-use api_admin::restore::RESTORE;
+use admin_types::restore::RESTORE;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use api_admin::{bootstrap_token, logins};
+use admin_types::{bootstrap_token, logins};
 use apiserver::pki::{COMPONENT_LIFETIME, CertificateAuthority};
 use apiserver::storage_keys::KEYRING;
 use apiserver_core::jwt;
@@ -242,7 +242,7 @@ async fn request_certificate(cluster: &Cluster, user: &str, path: &str, mut body
 /// Joins as `n1`, the node of a server: such a node can be replaced while its Node exists.
 async fn join(cluster: &Cluster) -> Credential {
     let user = apiserver::node_names::server_node_user("s1");
-    request_certificate(cluster, &user.name, api_admin::JOIN_NODE, json!({"name": "n1"})).await
+    request_certificate(cluster, &user.name, admin_types::JOIN_NODE, json!({"name": "n1"})).await
 }
 
 /// Returns the credential of an identity. If it expires, it does so after `lifetime`.

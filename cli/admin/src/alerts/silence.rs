@@ -56,7 +56,7 @@ pub async fn current(client: &Client, secret: &Secret) -> Result<(Vec<Silence>, 
         Error::Message(format!("the silences are invalid: {error}; remove them with: {command}"))
     })?;
 
-    let (date, _) = client.request_with_date(Client::new_request(http::Method::GET, api_admin::CA)?).await?;
+    let (date, _) = client.request_with_date(Client::new_request(http::Method::GET, admin_types::CA)?).await?;
     let now = date.unwrap_or_else(Timestamp::now);
     silences.retain(|silence| silence.until > now);
     Ok((silences, now))

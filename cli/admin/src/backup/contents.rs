@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use api_admin::BackupMetadata;
+use admin_types::BackupMetadata;
 use backup::{Backup, Repository};
 use backup_core::image::{self, Selected};
 use backup_core::namespace::StoredObject;

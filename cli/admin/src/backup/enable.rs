@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use api::cron::Schedule;
 use api::flag_duration::parse_duration;
-use api_admin::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, KEY, NAMESPACE};
-use api_admin::{MEMBERS, MemberInfo};
+use admin_types::leader_records::{BACKUP_CHECKS, BACKUPS, BackupChecks, KEY, NAMESPACE};
+use admin_types::{MEMBERS, MemberInfo};
 use backup::{Location, Target};
 use backup_core::retention::Retention;
 use clap::Args;
 use client::{Client, ClientError};
 use futures::future::BoxFuture;
-use hostfile::{Access, AtomicFile, Durability};
+use atomic_file::{Access, AtomicFile, Durability};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
@@ -336,7 +336,7 @@ impl RecoveryFile {
         }
 
         let write = || {
-            hostfile::remove_leftovers(&self.path);
+            atomic_file::remove_leftovers(&self.path);
             let mut file = AtomicFile::create(&self.path, Access::Owner)?;
             file.write_all(target.recovery_file().as_bytes())?;
             if self.content.is_some() {

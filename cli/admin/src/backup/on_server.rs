@@ -1,4 +1,4 @@
-//! Runs a subcommand on a server, which has the cluster's repository. See [`api_admin::backup_command`].
+//! Runs a subcommand on a server, which has the cluster's repository. See [`admin_types::backup_command`].
 
 use std::any::TypeId;
 use std::ffi::OsString;
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use api::url_encoding::encode;
-use api_admin::BACKUP;
-use api_admin::backup_command::{ARGUMENT, KEEPALIVE_INTERVAL, Output};
+use admin_types::BACKUP;
+use admin_types::backup_command::{ARGUMENT, KEEPALIVE_INTERVAL, Output};
 use clap::parser::ValueSource;
 use clap::{Command, FromArgMatches as _, Subcommand as _};
 use client::Client;

@@ -1,7 +1,7 @@
 //! Adds the result of a command to the record of the scheduled backups.
 
 use anyhow::Result;
-use api_admin::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
+use admin_types::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
 use client::Client;
 use k8s_openapi::api::core::v1::ConfigMap;
 

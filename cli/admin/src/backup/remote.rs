@@ -1,6 +1,6 @@
 //! Subcommands that a server runs for the web page, with their output as values.
 
-use api_admin::backup_command::Output;
+use admin_types::backup_command::Output;
 use command_plan::Plan;
 use kubectl::client_config::CliSession;
 use kubectl::error::{Error, Result, message};

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api_admin::leader_records::NAMESPACE;
-use api_admin::restored_cluster::UNFINISHED;
+use admin_types::leader_records::NAMESPACE;
+use admin_types::restored_cluster::UNFINISHED;
 use backup::{Location, Target};
 use clap::Args;
 use client::Client;

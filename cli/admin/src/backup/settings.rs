@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use api_admin::backup_command::SECRET;
-use api_admin::leader_records::NAMESPACE;
+use admin_types::backup_command::SECRET;
+use admin_types::leader_records::NAMESPACE;
 use backup::Target;
 use backup_core::retention::Retention;
 use client::Client;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use api_admin::leader_records::{BackupRecord, NAMESPACE};
-use api_admin::restored_cluster::UNFINISHED;
+use admin_types::leader_records::{BackupRecord, NAMESPACE};
+use admin_types::restored_cluster::UNFINISHED;
 use backup::{Backup, CreateOptions, Mode, Repository};
 use backup_core::condition::Outcome;
 use backup_core::image::Selected;

@@ -1,6 +1,6 @@
 //! `orlop backup verify`. See `docs/adr/026-volume-backups.md` for what the check of one backup proves.
 
-use api_admin::leader_records::BackupRecord;
+use admin_types::leader_records::BackupRecord;
 use backup::{Mode, Repository};
 use backup_core::catalog::Wanted;
 use backup_core::manifest::ClusterId;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use api_admin::KEYRING;
-use api_admin::keys::KeyringStatus;
+use admin_types::KEYRING;
+use admin_types::keys::KeyringStatus;
 use client::ClientError;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_admin::ROTATE_WIREGUARD_KEYS;
+use admin_types::ROTATE_WIREGUARD_KEYS;
 use kubectl::client_config::CliSession;
 use kubectl::error::Result;
 use overlay::status::{NetworkStatus, PATH};

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use api_admin::logins::{self, Login, LoginRequest, LoginResponse};
+use admin_types::logins::{self, Login, LoginRequest, LoginResponse};
 use clap::Args;
 use client::Client;
 use client::core::object::RestMapping;

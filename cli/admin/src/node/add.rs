@@ -263,7 +263,7 @@ impl Addition<'_> {
         let mut failures = String::new();
         let mut addresses = add_plan::addresses_to_try(cluster);
         for (index, address) in addresses.clone().into_iter().enumerate() {
-            let output = self.shell.run(GET_CA, &[executable, &address, api_admin::CA]).await?;
+            let output = self.shell.run(GET_CA, &[executable, &address, admin_types::CA]).await?;
             if output.is_success && is_same_cluster(&output.text, &cluster.ca) {
                 addresses[..=index].rotate_right(1);
                 return Ok(addresses.join(","));

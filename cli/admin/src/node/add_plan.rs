@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use admin_client::is_same_cluster;
 use api::names::is_dns1123_subdomain;
-use api_admin::certificates::cluster_of_pem;
-use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
+use admin_types::certificates::cluster_of_pem;
+use admin_types::restored_cluster::{RestoreMode, TAKE_OVER};
 use api_typed::external_kubelet;
 use api_typed::node::PROMOTION_ANNOTATION;
 use api_typed::object::Object as _;

@@ -1,6 +1,6 @@
 //! `orlop node auto-reboot`: turns automatic reboots of hosts on and off (ADR 082).
 
-use api_admin::leader_records::{KEY, NAMESPACE};
+use admin_types::leader_records::{KEY, NAMESPACE};
 use api_typed::reboot::{SETTINGS, Settings};
 use clap::{Args, Subcommand};
 use client::params::DeleteOptions;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use cidr_core::{IpFamily, IpNet, overlap};
 use clap::Args;
 use kubectl::error::{Result, message};
-use network_core::host_networks::{HostNetwork, find_overlaps};
+use pod_network_core::host_networks::{HostNetwork, find_overlaps};
 use overlay::status::NetworkStatus;
 
 use super::cluster::Cluster;

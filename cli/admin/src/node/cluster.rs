@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use api_admin::MemberInfo;
-use api_admin::leader_records::NAMESPACE;
-use api_admin::restored_cluster::{RECORD, RestoredCluster};
+use admin_types::MemberInfo;
+use admin_types::leader_records::NAMESPACE;
+use admin_types::restored_cluster::{RECORD, RestoredCluster};
 use api_typed::object::Object as _;
 use cidr_core::IpNet;
 use clap::Args;
@@ -83,7 +83,7 @@ impl ClusterArgs {
 impl Cluster {
     /// Reads the state.
     pub async fn read(client: &Client) -> Result<Cluster> {
-        let ca = client.request_text(Client::new_request(Method::GET, api_admin::CA)?).await?;
+        let ca = client.request_text(Client::new_request(Method::GET, admin_types::CA)?).await?;
         let network = unless_missing(client.get_path(overlay::status::PATH).await)?;
         let service_cidrs = client.list::<ServiceCIDR>(None, &ListParams::all()).await?.items;
         let record = client.get_opt::<ConfigMap>(Some(NAMESPACE), RECORD).await?;
@@ -91,7 +91,7 @@ impl Cluster {
             url: client.server_url().unwrap_or_default(),
             ca,
             nodes: client.list(None, &ListParams::all()).await?.items,
-            members: client.get_path(api_admin::MEMBERS).await?,
+            members: client.get_path(admin_types::MEMBERS).await?,
             network: network.unwrap_or_default(),
             service_cidrs: service_cidrs.iter().flat_map(api_typed::service_cidr::ranges).collect(),
             restored: record.as_ref().map(crate::restored_cluster::parse).transpose()?,

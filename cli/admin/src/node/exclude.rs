@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::flag_duration::parse_duration;
 use api::json::fields::items;
-use api_admin::{bootstrap_token, logins};
+use admin_types::{bootstrap_token, logins};
 use api_typed::object::Object as _;
 use clap::Args;
 use client::core::writes::PatchType;

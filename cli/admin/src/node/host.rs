@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use api_admin::data_dir::DATA_DIR;
+use admin_types::data_dir::DATA_DIR;
 use kubectl::client_config::text_at;
 use kubectl::error::{Result, message};
 use serde_json::Value;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use admin_client::{SERVER_NAME, is_same_cluster};
-use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
-use api_admin::logins::{Login, LoginResponse};
+use admin_types::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
+use admin_types::logins::{Login, LoginResponse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubectl::client_config::{GlobalArgs, NewKey, text_at};

@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
-use api_admin::logins::{self, Login, LoginRequest, LoginResponse};
+use admin_types::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
+use admin_types::logins::{self, Login, LoginRequest, LoginResponse};
 use clap::Args;
 use client::Client;
 use kubectl::client_config::{CliSession, GlobalArgs, NewKey, remember_ssh};

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use api::flag_duration::parse_duration;
-use api_admin::{MEMBERS, MemberInfo};
+use admin_types::{MEMBERS, MemberInfo};
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use clap::Args;
@@ -326,7 +326,7 @@ fn with_replicas(mut plan: Plan, replicas: Plan) -> Plan {
 }
 
 pub(super) async fn list_images(client: &Client) -> Result<Vec<Image>> {
-    images::list_images(client, None).await.map_err(images::command_error)
+    image_commands::list_images(client, None).await.map_err(image_commands::command_error)
 }
 
 /// Asks the registry to copy the images of a node to others. Returns their repositories, or fails if one would be lost.

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use admin_client::is_same_cluster;
-use api_admin::MemberInfo;
-use api_admin::restored_cluster::NOT_REPORTED;
+use admin_types::MemberInfo;
+use admin_types::restored_cluster::NOT_REPORTED;
 use api_typed::condition::HasConditions as _;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;

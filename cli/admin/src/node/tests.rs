@@ -1,6 +1,6 @@
 //! Tests of the decisions of `node add` and `node remove`.
 
-use api_admin::MemberInfo;
+use admin_types::MemberInfo;
 use kubectl::error::Result;
 use serde_json::{Value, from_value, json};
 

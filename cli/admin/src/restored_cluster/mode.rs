@@ -1,6 +1,6 @@
 //! Flags of the commands that restore a cluster.
 
-use api_admin::restored_cluster::RestoreMode;
+use admin_types::restored_cluster::RestoreMode;
 use clap::Args;
 
 /// Flags that say what a restored cluster may do.

@@ -96,8 +96,8 @@ impl Reader {
             self.read("/readyz", self.failed_checks()),
             self.members(),
             self.read("heartbeats", self.client.node_heartbeats()),
-            self.read("the CA", self.text_with_offset(api_admin::CA)),
-            self.read("the keyring", self.client.get_path(api_admin::KEYRING)),
+            self.read("the CA", self.text_with_offset(admin_types::CA)),
+            self.read("the keyring", self.client.get_path(admin_types::KEYRING)),
             self.read("the network", self.client.get_path(overlay::status::PATH)),
             self.read("the versions", self.client.get_path(upgrade_core::api::PATH)),
         );
@@ -144,7 +144,7 @@ impl Reader {
 
     /// Reads the members, which a server also knows without a quorum.
     pub async fn members(&self) -> Reading<Members> {
-        let list = self.read("the servers", self.client.get_path(api_admin::MEMBERS)).await?;
+        let list = self.read("the servers", self.client.get_path(admin_types::MEMBERS)).await?;
         Ok(Members { list, ..Members::default() })
     }
 

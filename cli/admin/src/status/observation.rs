@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_admin::keys::KeyringStatus;
+use admin_types::keys::KeyringStatus;
 use api_typed::heartbeat::NodeHeartbeat;
 use explain_types::review::{Answer, Summary};
 use explain_types::servers::{Members, NO_QUORUM};
@@ -11,7 +11,7 @@ use overlay::status::NetworkStatus;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use api_admin::leader_records;
+use admin_types::leader_records;
 
 /// Collection that is listed or watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use compose_model::Project;
-use images::command_error;
+use image_commands::command_error;
 use kubectl::error::Result;
 use kubectl::printers::print_line;
 

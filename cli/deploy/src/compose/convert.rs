@@ -3,7 +3,7 @@
 use clap::Args;
 use compose_core::{Inputs, LocalPath, Options, object_name};
 use compose_model::Project;
-use images::command_error;
+use image_commands::command_error;
 use kubectl::client_config::GlobalArgs;
 use kubectl::error::Result;
 use kubectl::printers::print_line;

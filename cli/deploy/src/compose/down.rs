@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use admin::plan_output::PlanOutputArgs;
+use admin_commands::plan_output::PlanOutputArgs;
 use api::json::fields::items;
 use api_typed::anonymous_volume::ANONYMOUS_LABEL;
 use api_typed::app::{APP_LABEL, App, ObjectId};
@@ -16,7 +16,7 @@ use client::unless_missing;
 use command_plan::{Action, Impact, Object, Plan, Step};
 use compose_core::{FILLED_FROM, volume_claims};
 use compose_model::Project;
-use images::command_error;
+use image_commands::command_error;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};

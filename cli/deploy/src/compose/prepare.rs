@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap::Args;
 use compose_core::{Change, Selected};
 use futures::future::try_join_all;
-use images::build::{BuildFlags, ProgressMode};
+use image_commands::build::{BuildFlags, ProgressMode};
 use kubectl::client_config::GlobalArgs;
 
 use crate::draft::{Deployment, Images};

@@ -11,7 +11,7 @@ use client::ClientError;
 use client::core::object::RestMapping;
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, Patch, WriteParams};
-use images::command_error;
+use image_commands::command_error;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
 use kubectl::error::{Error, Result, message};

@@ -74,7 +74,7 @@ impl<'a> Diagnosis<'a> {
             ..Question::default()
         };
         let answer =
-            tokio::time::timeout(REQUEST_TIMEOUT, admin::why::ask(&self.target.client, &question)).await;
+            tokio::time::timeout(REQUEST_TIMEOUT, admin_commands::why::ask(&self.target.client, &question)).await;
         Ok(answer.context("the server does not answer")??)
     }
 }

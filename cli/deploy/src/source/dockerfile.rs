@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use clap::Args;
 use compose_model::{Files, Options, Project};
-use images::build::Dockerfile;
+use image_commands::build::Dockerfile;
 use serde_json::json;
 
 /// Name of the service.

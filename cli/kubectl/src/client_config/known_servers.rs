@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use api_admin::{MemberInfo, SERVER_NAME};
+use admin_types::{MemberInfo, SERVER_NAME};
 use overlay::status::NetworkStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api_admin::certificates::{ids, issuer_of, validity};
-use api_admin::logins::{LIFETIME, Login, LoginResponse, RENEW, RenewalRequest};
+use admin_types::certificates::{ids, issuer_of, validity};
+use admin_types::logins::{LIFETIME, Login, LoginResponse, RENEW, RenewalRequest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, ClientError};
@@ -73,7 +73,7 @@ pub(super) async fn renew_if_due(connection: &GlobalArgs, client: &Client, bundl
 
 /// Returns the server's time and its CA bundle.
 pub(super) async fn read_ca_bundle(client: &Client) -> Result<(Timestamp, String), ClientError> {
-    let (now, bundle) = client.request_with_date(Client::new_request(Method::GET, api_admin::CA)?).await?;
+    let (now, bundle) = client.request_with_date(Client::new_request(Method::GET, admin_types::CA)?).await?;
     Ok((now.unwrap_or_else(Timestamp::now), bundle))
 }
 

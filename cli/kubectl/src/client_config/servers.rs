@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api_admin::MemberInfo;
+use admin_types::MemberInfo;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, Route};
@@ -112,7 +112,7 @@ pub fn refresh_servers<'a>(
 
 /// Asks the cluster for the endpoints of all servers.
 async fn read_endpoints(client: &Client) -> Result<Vec<Endpoint>> {
-    let members: Vec<MemberInfo> = client.get_path(api_admin::MEMBERS).await?;
+    let members: Vec<MemberInfo> = client.get_path(admin_types::MEMBERS).await?;
     let network: NetworkStatus =
         client::unless_missing(client.get_path(overlay::status::PATH).await)?.unwrap_or_default();
 

@@ -21,7 +21,7 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
         if is_secret(&object.value) {
             check_values(&object.value)?;
         }
-        let write = admin::plan::apply_request(&cli.client, &object).await?;
+        let write = admin_commands::plan::apply_request(&cli.client, &object).await?;
         if writes.iter().any(|earlier: &super::WriteRequest| earlier.object == write.object) {
             return message(format!("the manifest contains {} twice; remove one", write.object));
         }

@@ -1,7 +1,7 @@
 //! Actions that create a backup, and give a claim the data of one. They are commands that a server runs, and
 //! no writes.
 
-use admin::backup::remote;
+use admin_commands::backup::remote;
 use explain_types::shell::quote;
 use explain_types::{ObjectId, Risk};
 use kubectl::error::Result;
@@ -51,5 +51,5 @@ async fn confirm_and_run(stream: &mut Stream, arguments: Vec<String>, prepared: 
         let line = progress.borrow_and_update().clone();
         stream.output.send(&json!({"progress": line})).await;
     }
-    command.await.map_err(admin::local_error)?.map(drop)
+    command.await.map_err(admin_commands::local_error)?.map(drop)
 }

@@ -13,7 +13,7 @@ use crate::stream::Stream;
 
 pub const ACTION: Action = Action {
     name: "delete",
-    accesses: |found| access_if(!admin::status::fields::is_terminating(&found.value), "delete", found),
+    accesses: |found| access_if(!admin_commands::status::fields::is_terminating(&found.value), "delete", found),
     prepare: |stream| Box::pin(prepare(stream)),
 };
 

@@ -1,6 +1,6 @@
 //! Action that cordons a node and evicts its pods, with the flags `force` and `deleteEmptyDirData`.
 
-use admin::status::fields::{name, namespace};
+use admin_commands::status::fields::{name, namespace};
 use explain_types::Risk;
 use kubectl::delete::wait_until_deleted;
 use kubectl::drain::{DrainArgs, EVICTION_RETRY_INTERVAL};

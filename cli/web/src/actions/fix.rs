@@ -27,7 +27,7 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
         Some(id) => question(&stream.session, &id).await?,
         None => Question { namespace: stream.text("namespace").to_owned(), ..Question::default() },
     };
-    let answer = admin::why::ask(&stream.session.client, &question).await?;
+    let answer = admin_commands::why::ask(&stream.session.client, &question).await?;
     let findings = answer.findings.iter().chain(answer.problems.iter().map(|problem| &problem.cause));
     let mut fixes = findings.flat_map(Finding::all).flat_map(|finding| &finding.fixes);
     let Some(fix) = fixes.find(|fix| ShownFix::of(fix).key.as_deref() == Some(stream.text("key"))) else {

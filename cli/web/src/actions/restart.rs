@@ -42,7 +42,7 @@ async fn prepare_app(stream: &Stream, found: &ResourceInfo) -> Result<Prepared> 
     let services = Vec::from_iter(stream.params["service"].as_str().map(str::to_owned));
     let now = jiff::Timestamp::now().to_string();
     let spec =
-        operate(&app, &running, Operation::Restart, &services, true, &now).map_err(admin::local_error)?;
+        operate(&app, &running, Operation::Restart, &services, true, &now).map_err(admin_commands::local_error)?;
     let spec = AppSpec { retry: app.spec.retry, stop_jobs: false, ..spec };
 
     let verb = services.iter().fold("restart".to_owned(), |verb, name| format!("{verb} {}", quote(name)));

@@ -26,6 +26,6 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let secret: Secret = decode(&found.value)?;
     let duration = Duration::from_hours(hours.into());
     let (body, _) =
-        admin::alerts::silence::prepare(&stream.session.client, &secret, object, duration).await?;
+        admin_commands::alerts::silence::prepare(&stream.session.client, &secret, object, duration).await?;
     Ok(Prepared::new(command, [patch(&found, None, PatchType::Merge, body)]))
 }

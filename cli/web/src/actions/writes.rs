@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use admin::why::fix::apply;
+use admin_commands::why::fix::apply;
 use explain_types::ObjectId;
 use explain_types::fix::WriteRequest;
 use kubectl::error::{Error, Result, message};

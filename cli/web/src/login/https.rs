@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use admin::local_error;
+use admin_commands::local_error;
 use kubectl::error::{Error, Result, message};
 use serde::de::DeserializeOwned;
 

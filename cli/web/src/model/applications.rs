@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use admin::status::fields::{self, text_at};
-use admin::status::observation::{Cause, Observation, Source};
-use admin::status::report::Health;
+use admin_commands::status::fields::{self, text_at};
+use admin_commands::status::observation::{Cause, Observation, Source};
+use admin_commands::status::report::Health;
 use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::json::fields::{items, number_at};

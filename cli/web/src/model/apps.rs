@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use admin::status::observation::{Cause, Observation, Reading};
-use admin::status::report::Health;
+use admin_commands::status::observation::{Cause, Observation, Reading};
+use admin_commands::status::report::Health;
 use api::json::fields::{items, text};
 use api::names::is_dns1123_subdomain;
 use api_typed::app::{self, SERVICE_LABEL, Url, WorkloadState, is_stopped, urls};

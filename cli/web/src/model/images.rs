@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
-use admin::status::fields::{self, text_at};
-use admin::status::observation::{Observation, Reading};
-use admin::status::report::Health;
+use admin_commands::status::fields::{self, text_at};
+use admin_commands::status::observation::{Observation, Reading};
+use admin_commands::status::report::Health;
 use api::json::fields::items;
 use jiff::Timestamp;
 use registry_core::build::{BuildStatus, Failure, Phase};

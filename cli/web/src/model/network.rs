@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
-use admin::status::observation::{Observation, Reading};
-use admin::status::report::{Finding, Health, Report};
-use admin::status::sections::network;
+use admin_commands::status::observation::{Observation, Reading};
+use admin_commands::status::report::{Finding, Health, Report};
+use admin_commands::status::sections::network;
 use explain_types::network::{Host, Network, Pair, PathState, Quorum};
 use serde::Serialize;
 

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use admin::status::fields;
-use admin::status::observation::{Observation, Reading};
-use admin::status::report::Health;
-use admin::status::sections::nodes::pods_by_node;
+use admin_commands::status::fields;
+use admin_commands::status::observation::{Observation, Reading};
+use admin_commands::status::report::Health;
+use admin_commands::status::sections::nodes::pods_by_node;
 use api::json::fields::items;
 use api::quantity::Quantity;
 use explain_types::ObjectId;

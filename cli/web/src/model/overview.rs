@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use admin::status::observation::Observation;
-use admin::status::report::{Finding, Health, NamedSection, Report};
+use admin_commands::status::observation::Observation;
+use admin_commands::status::report::{Finding, Health, NamedSection, Report};
 use explain_types::review::Problem;
 use explain_types::{Confidence, Fix, Risk, Verdict};
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use admin::status::observation::Objects;
+use admin_commands::status::observation::Objects;
 use serde_json::Value;
 
 /// Pods by their namespace and each of their labels.

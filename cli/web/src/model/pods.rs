@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use admin::status::observation::{Observation, Reading};
-use admin::status::report::Health;
+use admin_commands::status::observation::{Observation, Reading};
+use admin_commands::status::report::Health;
 use api::component::json;
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::json::fields::items;
@@ -71,7 +71,7 @@ fn describe(observation: &Observation, marks: &Marks<'_>, pod: &Value) -> Pod {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let id = id_of(PODS, pod);
     let mut item = marks.item(id.clone(), status_column(observation, pod));
-    let is_ready = json::is_ready(pod) && !admin::status::fields::is_terminating(pod);
+    let is_ready = json::is_ready(pod) && !admin_commands::status::fields::is_terminating(pod);
     // The server explains only some pods of a workload, and none that it has replaced.
     if item.health == Health::Healthy && !is_ready {
         item.health = match pod["status"]["phase"].as_str() {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use admin::status::fields;
-use admin::status::observation::Observation;
+use admin_commands::status::fields;
+use admin_commands::status::observation::Observation;
 use api::json::fields::items;
 use explain_types::ObjectId;
 use k8s_openapi::api::core::v1::Service;

@@ -1,6 +1,6 @@
 //! Bounded list of the least healthy objects. Any number of Services can select any number of workloads.
 
-use admin::status::report::Health;
+use admin_commands::status::report::Health;
 use serde::Serialize;
 
 /// Maximum number of objects in a list.

@@ -1,7 +1,7 @@
 //! Collections that the page shows, and `orlop status` does not read.
 
-pub use admin::status::observation::{CLAIMS, NODES, PODS};
-use admin::status::observation::{Scope, Source, source};
+pub use admin_commands::status::observation::{CLAIMS, NODES, PODS};
+use admin_commands::status::observation::{Scope, Source, source};
 
 pub const NAMESPACES: Source = Source { scope: Scope::Cluster, ..source("", "Namespace", "namespaces") };
 pub const APPS: Source = source("orlop.dev", "App", "apps");

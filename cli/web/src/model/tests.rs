@@ -1,7 +1,7 @@
 //! Tests of the model: how objects are connected, and that nothing unknown is shown as healthy.
 
-use admin::status::fetch::entry;
-use admin::status::observation::{Cause, ReadFailure, SOURCES, ServerReadings};
+use admin_commands::status::fetch::entry;
+use admin_commands::status::observation::{Cause, ReadFailure, SOURCES, ServerReadings};
 use api::json::fields::items;
 use explain_types::Verdict;
 use serde_json::json;

@@ -18,13 +18,13 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let Some(secret) = client.get_opt::<Secret>(Some(NAMESPACE), NAME).await? else {
         return Ok((Value::Null, refresh));
     };
-    let (silences, _) = admin::alerts::silence::current(client, &secret).await?;
-    let record = admin::alerts::read_record(client).await?;
+    let (silences, _) = admin_commands::alerts::silence::current(client, &secret).await?;
+    let record = admin_commands::alerts::read_record(client).await?;
 
     let stored = client.get_opt::<Secret>(Some(NAMESPACE), STATE_NAME).await?;
     let bytes = stored.and_then(|secret| secret.data?.remove(KEY));
     let state =
-        bytes.map(|it| serde_json::from_slice::<Value>(&it.0)).transpose().map_err(admin::local_error)?;
+        bytes.map(|it| serde_json::from_slice::<Value>(&it.0)).transpose().map_err(admin_commands::local_error)?;
 
     let silencing = Access::to_all("patch", &RestMapping::of::<Secret>(), NAMESPACE, "");
     let may_silence = stream.session.may(&silencing).await?;

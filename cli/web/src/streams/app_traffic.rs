@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::status::fields::text_at;
+use admin_commands::status::fields::text_at;
 use api::history::{GROUP, LATENCY_BUCKETS, Metric, VERSION};
 use api::json::fields::items;
 use api::url_encoding::encode;

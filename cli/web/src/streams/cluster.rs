@@ -1,6 +1,6 @@
 //! Streams that show a part of the model. A browser gets one page of a list, however large the cluster is.
 
-use admin::status::observation::Reading;
+use admin_commands::status::observation::Reading;
 use explain_types::ObjectId;
 use kubectl::error::{Error, Result};
 use serde_json::{Value, json};

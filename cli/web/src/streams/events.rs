@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use admin::status::fields::text_at;
+use admin_commands::status::fields::text_at;
 use api::json::fields::{items, number_at};
 use client::core::object::RestMapping;
 use client::params::ListParams;

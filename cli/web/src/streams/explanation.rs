@@ -20,7 +20,7 @@ pub async fn why(stream: &Stream) -> Result<()> {
     question.revision = stream.params["revision"].as_i64();
     let pause = Duration::from_millis(if question.revision.is_some() { 10_000 } else { 750 });
     let read = || async {
-        let mut answer = admin::why::ask(&stream.session.client, &question).await?;
+        let mut answer = admin_commands::why::ask(&stream.session.client, &question).await?;
         let fixes: Vec<ShownFix> = answer.recommended_fixes().into_iter().map(ShownFix::of).collect();
         answer.findings.iter_mut().for_each(|finding| finding.visit_mut(&mut |it| it.fixes.clear()));
         // The releases of an App show the same without digests and paths of fields.
@@ -39,7 +39,7 @@ pub async fn node_failure(stream: &Stream) -> Result<()> {
     let spec = PlanSpec { lose: stream.text("name").to_owned(), ..PlanSpec::default() };
     let command = format!("orlop plan --lose {}{}", quote(&spec.lose), stream.session.flags);
     let read = || async {
-        let report = admin::plan::ask(&stream.session.client, &spec).await?;
+        let report = admin_commands::plan::ask(&stream.session.client, &spec).await?;
         Ok((json!({"plan": report, "command": command}), Refresh::After(Duration::from_secs(5))))
     };
     stream.follow(read).await

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::status::fields::{self, text_at};
+use admin_commands::status::fields::{self, text_at};
 use api::json::fields::items;
 use api::url_encoding::encode;
 use api_typed::app::APP_LABEL;

@@ -1,6 +1,6 @@
 //! Stream of the revisions of a workload, the latest first, each with its difference from the previous one.
 
-use admin::status::fields;
+use admin_commands::status::fields;
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::json::fields::items;
 use jiff::Timestamp;

@@ -1,6 +1,6 @@
 //! Stream of the objects of any kind, with the columns of `orlop get`.
 
-use admin::status::fields::{name, text_at};
+use admin_commands::status::fields::{name, text_at};
 use api::json::fields::items;
 use client::Client;
 use client::core::object::RestMapping;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use admin::backup::remote;
-use admin::status::fields;
+use admin_commands::backup::remote;
+use admin_commands::status::fields;
 use api::history::{GROUP, VERSION};
 use api::json::fields::items;
 use api_typed::app::App;
@@ -31,7 +31,7 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let used = used_bytes(session, &format!("namespaces/{namespace}/volumehistories")).await?;
     let question = Question { with_summary: true, without_logs: true, ..Question::default() };
     let question = Question { namespace: namespace.to_owned(), ..question };
-    let summary = admin::why::ask(&session.client, &question).await?.summary;
+    let summary = admin_commands::why::ask(&session.client, &question).await?.summary;
 
     let describe = |claim: &PersistentVolumeClaim| {
         let mut replicas = summary.iter().flat_map(|summary| &summary.replicas);
@@ -51,7 +51,7 @@ pub async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
         claims.iter().filter(|it| has_claim(&app.spec, it.name())).map(describe).collect();
 
     // These are the permissions that the server checks.
-    let backing_up = json!({"nonResourceAttributes": {"verb": "post", "path": api_admin::BACKUP}});
+    let backing_up = json!({"nonResourceAttributes": {"verb": "post", "path": admin_types::BACKUP}});
     let everything = json!({"resourceAttributes": {"verb": "*", "group": "*", "resource": "*"}});
     let may_back_up = session.is_allowed(backing_up).await?;
     let may_restore = may_back_up && session.is_allowed(everything).await?;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use api::cron::Schedule;
 use api::time::{self, human_duration};
-use api_admin::leader_records::{self, BackupChecks, BackupRecord};
-use api_admin::restore::{RESTORING, RestoreLock};
+use admin_types::leader_records::{self, BackupChecks, BackupRecord};
+use admin_types::restore::{RESTORING, RestoreLock};
 use api_typed::anonymous_volume::ANONYMOUS_LABEL;
 use api_typed::app::APP_LABEL;
 use api_typed::backup::{self, BACKED_UP, EXCLUDE, FAILED, NOT_LOCAL};

@@ -1,7 +1,7 @@
 //! The scheduler and the controller manager: whether their Leases have a holder that is alive.
 
 use api::time::human_duration;
-use api_admin::leader_records::{
+use admin_types::leader_records::{
     CONTROLLER_LEASE, NAMESPACE, SCHEDULER_LEASE, SERVER_LEASE, STANDALONE_COMPONENTS,
 };
 use explain_types::servers::{self, Members};

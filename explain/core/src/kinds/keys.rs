@@ -1,6 +1,6 @@
 //! The cluster's own keys: the expiry of its CA, and rotations that wait for a host.
 
-use api_admin::certificates::validity;
+use admin_types::certificates::validity;
 use explain_types::{Finding, Fix, ObjectId, Verdict, expiry};
 
 use super::scheduling::enumerate;

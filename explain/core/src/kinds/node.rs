@@ -4,7 +4,7 @@ mod agent;
 
 use std::collections::BTreeMap;
 
-use api_admin::restored_cluster::NOT_REPORTED;
+use admin_types::restored_cluster::NOT_REPORTED;
 use api_typed::component::label_selector;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::external_kubelet;

@@ -1,6 +1,6 @@
 //! Hosts that ask for a reboot, are being rebooted, or have not returned.
 
-use api_admin::leader_records::NAMESPACE;
+use admin_types::leader_records::NAMESPACE;
 use api_typed::node::CONTROL_PLANE_LABEL;
 use api_typed::object::Object as _;
 use api_typed::reboot::{OVERDUE, Reboot, SETTINGS, Settings, required_since};

@@ -1,7 +1,7 @@
 //! Restored clusters: the nodes that have stayed with the original, and what a test restore switches off.
 
-use api_admin::leader_records::NAMESPACE;
-use api_admin::restored_cluster::{RECORD, RestoreMode, RestoredCluster, TAKE_OVER};
+use admin_types::leader_records::NAMESPACE;
+use admin_types::restored_cluster::{RECORD, RestoreMode, RestoredCluster, TAKE_OVER};
 use explain_types::shell::quote;
 use explain_types::{Finding, Fix, ObjectId, Verdict};
 

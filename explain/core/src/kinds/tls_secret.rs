@@ -5,7 +5,7 @@ mod chain;
 mod tests;
 
 use acme_core::tls_secret::{CERT_MANAGER_ANNOTATION, DIRECTORY_ANNOTATION};
-use api_admin::certificates::validity;
+use admin_types::certificates::validity;
 use api_typed::object::Object;
 use controller_core::network_rules::{DEFAULT_SECRET, secret_problem};
 use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, expiry};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_admin::MEMBERS;
+use admin_types::MEMBERS;
 use api_typed::local_volume;
 use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, ObjectKey};

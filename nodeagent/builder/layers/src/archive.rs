@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use image::unpack::headers::{self, Recording, RecordingReader};
+use image_store::unpack::headers::{self, Recording, RecordingReader};
 use tar::{EntryType, Header};
 
 use crate::budget::Meter;
@@ -66,9 +66,9 @@ pub(crate) fn detect<'a>(
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
             counted(lzma_rust2::XzReader::new_mem_limit(file, true, MAX_XZ_KIB), meter)?
         }
-        head if head.starts_with(image::zstd::MAGIC) => counted(image::zstd::ZstdReader::new(file)?, meter)?,
+        head if head.starts_with(image_store::zstd::MAGIC) => counted(image_store::zstd::ZstdReader::new(file)?, meter)?,
         // Skippable frame of zstd, with which pzstd begins.
-        [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => counted(image::zstd::ZstdReader::new(file)?, meter)?,
+        [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => counted(image_store::zstd::ZstdReader::new(file)?, meter)?,
         _ => Box::new(file),
     };
     let mut block = [0; BLOCK_BYTES];

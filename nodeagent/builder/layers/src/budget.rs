@@ -133,7 +133,7 @@ impl<'a> Meter<'a> {
         if self.unchecked.get() >= DISK_CHECK_BYTES {
             self.unchecked.set(0);
             let needed = self.budget.min_free_bytes.saturating_add(DISK_CHECK_BYTES);
-            image::disk_space::check(disk, needed).map_err(LayerError::Disk)?;
+            image_store::disk_space::check(disk, needed).map_err(LayerError::Disk)?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use cri::IdMapping;
-use image::lower_layers::{self, DIRECTORY, OPAQUE_ATTRIBUTE};
+use image_store::lower_layers::{self, DIRECTORY, OPAQUE_ATTRIBUTE};
 use rustix::fs::{
     AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, XattrFlags,
 };

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use cri::IdMapping;
-use image::lower_layers::OPAQUE_ATTRIBUTE;
+use image_store::lower_layers::OPAQUE_ATTRIBUTE;
 use rustix::fs::AtFlags;
 
 use crate::budget::{Budget, Meter};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use cri::IdMapping;
 use flate2::write::GzEncoder;
-use image::unpack::{OPAQUE, WHITEOUT};
+use image_store::unpack::{OPAQUE, WHITEOUT};
 use oci::Digest;
 use sha2::{Digest as _, Sha256};
 

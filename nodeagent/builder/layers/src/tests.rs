@@ -14,7 +14,7 @@ use std::io::Read;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use image::lower_layers::OPAQUE_ATTRIBUTE;
+use image_store::lower_layers::OPAQUE_ATTRIBUTE;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
 
 use crate::budget::Meter;

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-pub(crate) use image::unpack::clean;
+pub(crate) use image_store::unpack::clean;
 use oci::Digest;
 
 use crate::error::{Context, LayerError};

@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use image::lower_layers::OPAQUE_ATTRIBUTE;
+use image_store::lower_layers::OPAQUE_ATTRIBUTE;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 
 use crate::budget::{Budget, Meter};

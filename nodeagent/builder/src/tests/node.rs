@@ -18,7 +18,7 @@ use cri::{AuthConfig, IdMapping, RuntimeError};
 use futures::SinkExt;
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
-use image::{BlobStore, ImageStore, ImageStoreConfig};
+use image_store::{BlobStore, ImageStore, ImageStoreConfig};
 use oci::{Digest, Manifest, Platform};
 use parking_lot::Mutex;
 use tokio::sync::Barrier;
@@ -266,7 +266,7 @@ impl Node {
         let mut files = Vec::new();
         for layer in self.manifest(outcome).layers {
             let root = tempfile::tempdir_in(self.dir.path()).unwrap();
-            image::unpack::unpack(fs::File::open(self.blob(&layer.digest)).unwrap(), root.path()).unwrap();
+            image_store::unpack::unpack(fs::File::open(self.blob(&layer.digest)).unwrap(), root.path()).unwrap();
             let mut paths = self.files_in(root.path().to_str().unwrap());
             paths.sort();
             for path in paths {

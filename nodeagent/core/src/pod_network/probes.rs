@@ -9,8 +9,8 @@ use api_typed::pod;
 use cri::{ContainerState, ContainerStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use network_core::peers::PeerPlan;
-use network_core::probes::{NetworkHealth, Peer, probe_address, select_peers};
+use pod_network_core::peers::PeerPlan;
+use pod_network_core::probes::{NetworkHealth, Peer, probe_address, select_peers};
 use serde_json::Value;
 
 use crate::node_status;

@@ -76,7 +76,7 @@ impl BlobStore {
         let dir = self.namespace_dir(UPLOADS_DIR, namespace)?;
         let lock = self.lock_upload(self.upload_path(namespace, id)?)?;
         let _names = blob_file::lock_names();
-        if !lock.path.exists() && hostfile::entries(&dir)?.len() >= MAX_UPLOADS {
+        if !lock.path.exists() && atomic_file::entries(&dir)?.len() >= MAX_UPLOADS {
             return Err(BlobError::TooManyUploads);
         }
         self.create_dir(&dir)?;
@@ -119,7 +119,7 @@ impl BlobStore {
     /// Deletes the uploads that have had no write for [`UPLOAD_LIFETIME`].
     pub(super) fn expire_uploads(self: &Arc<Self>) -> io::Result<()> {
         let is_expired = |metadata: &fs::Metadata| age(metadata) >= UPLOAD_LIFETIME;
-        for dir in hostfile::entries(&self.dir.join(UPLOADS_DIR))? {
+        for dir in atomic_file::entries(&self.dir.join(UPLOADS_DIR))? {
             for (path, _) in files(&dir.path())?.into_iter().filter(|(_, metadata)| is_expired(metadata)) {
                 if let Ok(lock) = self.lock_upload(path)
                     && fs::metadata(&lock.path).is_ok_and(|metadata| is_expired(&metadata))

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use cni_core::Attachment;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use hostnet::packet_socket::PacketSocket;
-use network_core::dhcp::{DhcpClient, Lease, REPLY_BYTES};
+use pod_network_core::dhcp::{DhcpClient, Lease, REPLY_BYTES};
 
 const BROADCAST: [u8; 6] = [0xff; 6];
 
@@ -77,7 +77,7 @@ impl LeaseKeeper {
         let file = self.file.clone();
         tokio::task::spawn_blocking(move || {
             let content = serde_json::json!(saved).to_string();
-            if let Err(error) = hostfile::write(&file, content.as_bytes(), Access::Owner, Durability::Synced)
+            if let Err(error) = atomic_file::write(&file, content.as_bytes(), Access::Owner, Durability::Synced)
             {
                 tracing::warn!(?file, %error, "cannot save a DHCP lease");
             }

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use hostnet::NetError;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -115,10 +115,10 @@ impl HostSettingsLock {
     fn save(&self) -> Result<(), NetError> {
         let failed = || self.path.display().to_string();
         if self.settings.users.is_empty() {
-            return hostfile::ignore_not_found(fs::remove_file(&self.path)).map_err(NetError::of(failed()));
+            return atomic_file::ignore_not_found(fs::remove_file(&self.path)).map_err(NetError::of(failed()));
         }
         let bytes = serde_json::to_vec(&self.settings).map_err(NetError::of(failed()))?;
-        hostfile::write(&self.path, &bytes, Access::Umask, Durability::Unsynced)
+        atomic_file::write(&self.path, &bytes, Access::Umask, Durability::Unsynced)
             .map_err(NetError::of(failed()))
     }
 }

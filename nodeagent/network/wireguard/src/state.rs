@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use gotatun::x25519::{self, StaticSecret};
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use overlay::peers::{PeerList, PublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ pub(crate) struct SavedPeers {
 pub fn delete_state(dir: &Path) -> io::Result<()> {
     [KEYS_FILE, PEERS_FILE]
         .into_iter()
-        .try_for_each(|file| hostfile::ignore_not_found(std::fs::remove_file(dir.join(file))))
+        .try_for_each(|file| atomic_file::ignore_not_found(std::fs::remove_file(dir.join(file))))
 }
 
 /// Returns whether the directory of a process has keys. If not, a running process belongs to an earlier join.
@@ -59,7 +59,7 @@ pub fn has_state(dir: &Path) -> bool {
 
 /// Returns the content of a file; `None` if it is missing or damaged. The servers can replace both files.
 fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    let Some(bytes) = hostfile::if_exists(std::fs::read(path))? else { return Ok(None) };
+    let Some(bytes) = atomic_file::if_exists(std::fs::read(path))? else { return Ok(None) };
 
     // The error could quote a key.
     let content = serde_json::from_slice(&bytes);
@@ -67,8 +67,8 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 }
 
 fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    hostfile::remove_leftovers(path);
-    hostfile::write(path, &serde_json::to_vec(value)?, Access::Owner, Durability::Synced)
+    atomic_file::remove_leftovers(path);
+    atomic_file::write(path, &serde_json::to_vec(value)?, Access::Owner, Durability::Synced)
 }
 
 fn unix_seconds() -> i64 {

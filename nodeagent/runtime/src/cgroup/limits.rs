@@ -186,7 +186,7 @@ fn set_memory_v2(dir: &Path, bytes: Option<i64>) -> Result<(), CgroupError> {
 fn set_swap(dir: &Path, limit: Option<i64>) -> Result<(), CgroupError> {
     let value = if limit.is_some() { "0" } else { "max" };
     // The file is missing if the kernel does not support swap.
-    hostfile::ignore_not_found(tree::write(&dir.join("memory.swap.max"), value))
+    atomic_file::ignore_not_found(tree::write(&dir.join("memory.swap.max"), value))
         .map_err(|error| rejected(MEMORY_LIMIT, value, error))
 }
 

@@ -123,14 +123,14 @@ pub(crate) fn kill(dir: &Path) {
 
 /// Kills all processes in a cgroup and its children, and removes the cgroups.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
-    let Some(entries) = hostfile::if_exists(fs::read_dir(dir))? else { return Ok(()) };
+    let Some(entries) = atomic_file::if_exists(fs::read_dir(dir))? else { return Ok(()) };
     for entry in entries.flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove(&entry.path())?;
         }
     }
     for _ in 0..200 {
-        match hostfile::ignore_not_found(fs::remove_dir(dir)) {
+        match atomic_file::ignore_not_found(fs::remove_dir(dir)) {
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}
             outcome => return outcome,
         }

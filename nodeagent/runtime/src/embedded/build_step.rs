@@ -13,7 +13,7 @@ use cri::build::{StepConfig, StepExit, StepMount, StepMountSource};
 use cri::{CgroupResources, ContainerConfig, IdMapping, ImageMount, Mount, RuntimeError};
 use futures::SinkExt;
 use futures::channel::mpsc;
-use image::{EMPTY_LAYER, ImageConfig};
+use image_store::{EMPTY_LAYER, ImageConfig};
 use nix::mount::{MsFlags, mount};
 use tokio::sync::oneshot;
 

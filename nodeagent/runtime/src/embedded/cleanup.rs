@@ -8,7 +8,7 @@ use super::{RuntimeStateFile, STATE_FILE};
 use crate::cgroup::CgroupManager;
 use crate::shim::{bundle, kill_if_running};
 use volume_store::loop_volume::{self, replication::Source};
-use network::NetworkError;
+use pod_network::NetworkError;
 
 /// Directory of the pods' volumes, below the state directory. Some volumes are mounts.
 const PODS_DIR: &str = "pods";
@@ -53,7 +53,7 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     release_volumes(state_dir).map_err(failed)?;
     if state_file.netns.as_ref().is_none_or(|netns| is_namespace(netns)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
-        runtime.block_on(network::remove_leftovers(state_file.netns.as_deref()))?;
+        runtime.block_on(pod_network::remove_leftovers(state_file.netns.as_deref()))?;
     }
     for dir in [paths.sandboxes(), paths.containers()] {
         hostfs::remove_tree(&dir).map_err(failed)?;

@@ -24,7 +24,7 @@ use super::{
 use crate::shim::UserNamespace;
 use crate::shim::bundle::{self, ExitRecord, ImageVolume, PidNamespace, ProcessSpec, Purpose, ShimConfig};
 use crate::shim::protocol::FrameType;
-use image::ImageRecord;
+use image_store::ImageRecord;
 
 /// Returns the CRI status of a container.
 pub(super) fn status(container: &ContainerEntry) -> ContainerStatus {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::metadata::SandboxRecord;
 use crate::shim::bundle::{self, HostDev, ProcessSpec};
-use image::ImageConfig;
+use image_store::ImageConfig;
 
 /// Linux capabilities. The index is the kernel's number.
 const CAPABILITIES: [&str; 41] = [
@@ -240,7 +240,7 @@ pub fn check_mounts(config: &ContainerConfig) -> Result<(), RuntimeError> {
 
 /// Resolves `.` and `..` in an absolute path, without following links.
 fn normalize(path: &Path) -> PathBuf {
-    Path::new("/").join(image::unpack::clean(path))
+    Path::new("/").join(image_store::unpack::clean(path))
 }
 
 /// Whether the container's cgroup file systems must be read-only: always, unless it is privileged or a volume replaces

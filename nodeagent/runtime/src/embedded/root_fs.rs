@@ -1,7 +1,7 @@
 //! Files and defaults of a new container: those of an image, of the built-in pause image, or of a step of a build.
 
 use cri::build::PAUSE_IMAGE;
-use image::{EMPTY_LAYER, ImageConfig, ImageRecord};
+use image_store::{EMPTY_LAYER, ImageConfig, ImageRecord};
 
 use super::metadata::new_id;
 use crate::shim::bundle::{ImageVolume, Purpose};

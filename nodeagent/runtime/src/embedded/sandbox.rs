@@ -20,7 +20,7 @@ use super::metadata::{SandboxRecord, new_id, parent_cgroup};
 use super::user_namespace::{self, write_sysctl};
 use super::{EmbeddedRuntime, blocking, internal, network_error};
 use crate::shim::{bundle, kill_if_running, sys_start_time};
-use network::{ExistingPod, NetworkError, docker_dns};
+use pod_network::{ExistingPod, NetworkError, docker_dns};
 
 impl From<&SandboxRecord> for SandboxStatus {
     fn from(record: &SandboxRecord) -> SandboxStatus {
@@ -268,7 +268,7 @@ impl EmbeddedRuntime {
             if !shared {
                 cgroups.remove(&record.cgroup_path).map_err(internal("cannot remove the pod's cgroup"))?;
             }
-            hostfile::ignore_not_found(fs::remove_dir_all(&dir))
+            atomic_file::ignore_not_found(fs::remove_dir_all(&dir))
                 .map_err(internal("cannot remove the sandbox directory"))
         })
         .await?;

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use seccompiler::{BackendError, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -74,9 +74,9 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
             rules: rules(capabilities)?,
         };
         let filters = rules.compile(Architectures { x32: true, compat: true })?;
-        hostfile::write(&unknown, &unknown_syscalls_filter(), Access::Umask, Durability::Synced)?;
+        atomic_file::write(&unknown, &unknown_syscalls_filter(), Access::Umask, Durability::Synced)?;
         for (path, filter) in [&native, &compat].into_iter().zip(&filters).rev() {
-            hostfile::write(path, filter, Access::Umask, Durability::Synced)?;
+            atomic_file::write(path, filter, Access::Umask, Durability::Synced)?;
         }
     }
     let mut files = vec![native];
@@ -101,7 +101,7 @@ pub fn from_profile(dir: &Path, profile: &Path, id: &str) -> Result<Vec<PathBuf>
     for rules in parsed.rule_sets().map_err(invalid)? {
         for filter in rules.compile(architectures)? {
             let path = dir.join(format!("{id}-{}.bpf", files.len()));
-            hostfile::write(&path, &filter, Access::Umask, Durability::Unsynced)?;
+            atomic_file::write(&path, &filter, Access::Umask, Durability::Unsynced)?;
             files.push(path);
         }
     }

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::user_namespace::UserNamespace;
@@ -247,5 +247,5 @@ impl ExitRecord {
 /// Writes a record atomically.
 pub(crate) fn write<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
     let bytes = serde_json::to_vec(record).map_err(io::Error::other)?;
-    hostfile::write(path, &bytes, Access::Umask, Durability::Unsynced)
+    atomic_file::write(path, &bytes, Access::Umask, Durability::Unsynced)
 }

@@ -98,7 +98,7 @@ struct PodNamespaces {
 
 impl PodNamespaces {
     fn open(pins: &Path) -> io::Result<PodNamespaces> {
-        let open = |name: &str| hostfile::if_exists(File::open(pins.join(name)));
+        let open = |name: &str| atomic_file::if_exists(File::open(pins.join(name)));
         let others = [
             (CloneFlags::CLONE_NEWNET, open("net")?),
             (CloneFlags::CLONE_NEWIPC, open("ipc")?),

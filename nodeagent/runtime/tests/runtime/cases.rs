@@ -575,7 +575,7 @@ async fn purge(fixture: &mut RuntimeFixture) -> Outcome {
 }
 
 async fn local_networks(fixture: &mut RuntimeFixture) -> Outcome {
-    use network::local_network::{self, LocalNetworkConfig};
+    use pod_network::local_network::{self, LocalNetworkConfig};
     let text = |error: local_network::LocalNetworkError| error.to_string();
     let config = LocalNetworkConfig {
         cluster: format!("other-{}", std::process::id()),

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use cri::*;
 use futures::FutureExt;
-use image::{ImageStore, ImageStoreConfig, SelfImage};
-use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
-use network_core::IpNet;
-use network_core::peers::PodRoute;
+use image_store::{ImageStore, ImageStoreConfig, SelfImage};
+use pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
+use pod_network_core::IpNet;
+use pod_network_core::peers::PodRoute;
 use preconditions::timeouts::{default_timeout, scaled};
 use preconditions::{CONTAINERS, Need, harness};
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cri::*;
 use futures::FutureExt;
-use image::ImageRecord;
+use image_store::ImageRecord;
 use preconditions::timeouts::scaled;
 
 use super::fixture::{

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use cri::*;
 use futures::FutureExt;
-use image::ImageRecord;
+use image_store::ImageRecord;
 
 use super::fixture::{Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start};
 

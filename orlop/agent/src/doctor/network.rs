@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, NetError};
-use network::{NetworkError, PodNetwork};
+use pod_network::{NetworkError, PodNetwork};
 use nix::sched::{CloneFlags, setns};
 use proxy::{ClusterCidrs, Proxier};
 

@@ -190,7 +190,7 @@ async fn wait_for_verdict(demo: &DemoCluster, is_expected: fn(Verdict) -> bool) 
 
     let deadline = std::time::Instant::now() + timeouts::scaled(VERDICT_TIMEOUT);
     loop {
-        let answer = admin::why::ask(&demo.client, &question).await?;
+        let answer = admin_commands::why::ask(&demo.client, &question).await?;
         if is_expected(answer.verdict) {
             return Ok(answer);
         }

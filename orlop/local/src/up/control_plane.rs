@@ -7,16 +7,16 @@ use anyhow::Result;
 use apiserver::User;
 use apiserver::pki::CertificateAuthority;
 use client::Client;
-use network::local_network::LocalNetwork;
+use pod_network::local_network::LocalNetwork;
 use store::InitialCluster;
 
 use super::UpArgs;
 use super::servers::ServerSupervisor;
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::DataDir;
-use server::control_plane::{self, ControlPlane};
-use server::leader_components::DisabledComponents;
-use server::server_config::ServerConfig;
+use server_process::control_plane::{self, ControlPlane};
+use server_process::leader_components::DisabledComponents;
+use server_process::server_config::ServerConfig;
 
 /// Servers of a local cluster.
 pub enum LocalControlPlane {

@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use apiserver::pki::CertificateAuthority;
 use client::clock::WALL_CLOCK_INTERVAL;
-use hostfile::{Access, Durability};
+use atomic_file::{Access, Durability};
 use jiff::Timestamp;
-use network::local_network::{self, NodeNetns};
+use pod_network::local_network::{self, NodeNetns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::AsyncWriteExt;
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use agent::{AgentConfig, HostArgs, NodeKind, stop};
+use agent_process::{AgentConfig, HostArgs, NodeKind, stop};
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::{self, DataDir};
 
@@ -231,7 +231,7 @@ pub(super) fn internal_command(role: &str, file: &Path) -> Command {
 }
 
 fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
-    hostfile::write(path, bytes, Access::Owner, Durability::Unsynced)
+    atomic_file::write(path, bytes, Access::Owner, Durability::Unsynced)
         .with_context(|| format!("writing {}", path.display()))
 }
 

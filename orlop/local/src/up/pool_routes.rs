@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, bail, ensure};
 use cidr_core::{IpNet, overlap};
 use hostnet::links::Netlink;
-use network::local_network::LocalNetwork;
+use pod_network::local_network::LocalNetwork;
 
-use server::service_args::LoadBalancerArgs;
+use server_process::service_args::LoadBalancerArgs;
 
 /// Routes the pool to the bridge of the nodes, where they announce its addresses. The kernel removes the routes with
 /// the bridge.

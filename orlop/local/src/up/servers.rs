@@ -10,7 +10,7 @@ use admin_client::{JoinToken, SERVER_NAME};
 use anyhow::{Context, Result, bail, ensure};
 use apiserver::pki::CertificateAuthority;
 use client::Client;
-use network::local_network::NodeNetns;
+use pod_network::local_network::NodeNetns;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Child;
@@ -21,14 +21,14 @@ use tracing::warn;
 use super::nodes::internal_command;
 use super::{UpArgs, load_balancer};
 use crate::timeouts;
-use admin::token;
+use admin_commands::token;
 use config::data_dir::DataDir;
-use hostfile::{Access, Durability};
-use server::ServerArgs;
-use server::control_plane;
-use server::control_plane_args::ControlPlaneArgs;
-use server::leader_components::DisabledComponents;
-use server::own_node::OwnNodeArgs;
+use atomic_file::{Access, Durability};
+use server_process::ServerArgs;
+use server_process::control_plane;
+use server_process::control_plane_args::ControlPlaneArgs;
+use server_process::leader_components::DisabledComponents;
+use server_process::own_node::OwnNodeArgs;
 
 /// API server port of each server, in its own network namespace.
 const PORT: u16 = 6443;
@@ -153,7 +153,7 @@ impl ServerProcess {
             overlay_cidr: None,
             service_cidr: None,
             own_node: OwnNodeArgs { disable_agent: true, enable_agent: false },
-            node: agent::NodeArgs::default(),
+            node: agent_process::NodeArgs::default(),
             disabled: DisabledComponents::default(),
             netns: Some(netns.netns.clone()),
             manifests: Some(layout.manifests()),
@@ -184,7 +184,7 @@ impl ServerProcess {
         let (join, token) = join.filter(|_| !self.exists()).cloned().unzip();
         let arguments = ServerArgs { join, token, ..self.arguments.clone() };
         let file = DataDir::prepare(&self.dir)?.server_arguments();
-        hostfile::write(&file, &serde_json::to_vec_pretty(&arguments)?, Access::Owner, Durability::Unsynced)
+        atomic_file::write(&file, &serde_json::to_vec_pretty(&arguments)?, Access::Owner, Durability::Unsynced)
             .with_context(|| format!("cannot write {}", file.display()))?;
         internal_command("server", &file).spawn().with_context(|| format!("starting server {}", self.name))
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_admin::leader_records::{KEY, NAMESPACE};
+use admin_types::leader_records::{KEY, NAMESPACE};
 use apiserver::pki::CertificateAuthority;
 use apiserver::{ALERTS, Server, ServerOptions, User};
 use client::params::DeleteOptions;
@@ -107,11 +107,11 @@ async fn an_alert_outlasts_a_failing_receiver_and_changes_of_the_leader() {
     })
     .await;
     as_leader(&server, async {
-        let tested = admin::alerts::request_test(&client, scaled(TIMEOUT)).await.unwrap();
+        let tested = admin_commands::alerts::request_test(&client, scaled(TIMEOUT)).await.unwrap();
         assert!(tested.test.errors.is_empty() && tested.firing > 0, "{tested:?}");
         client.delete::<Node>(None, "down", &DeleteOptions::default()).await.unwrap();
         // This starts the next round early.
-        admin::alerts::request_test(&client, scaled(TIMEOUT)).await.unwrap();
+        admin_commands::alerts::request_test(&client, scaled(TIMEOUT)).await.unwrap();
         assert_eq!(accepted.recv().await.unwrap()["status"], "resolved");
         client.delete::<Secret>(Some(NAMESPACE), NAME, &DeleteOptions::default()).await.unwrap();
         record(&client, str::is_empty).await;

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use admin::backup::{RestoreModeArgs, SourceArgs, open, summary};
-use admin::{blocking, local_error};
-use api_admin::restored_cluster::{RestoreMode, TAKE_OVER};
+use admin_commands::backup::{RestoreModeArgs, SourceArgs, open, summary};
+use admin_commands::{blocking, local_error};
+use admin_types::restored_cluster::{RestoreMode, TAKE_OVER};
 use apiserver::restored_cluster::mark_unfinished;
 use backup::Mode;
 use clap::Args;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use admin::backup::settings::ACTIVE;
-use api_admin::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
+use admin_commands::backup::settings::ACTIVE;
+use admin_types::leader_records::{BACKUPS, BackupRecord, KEY, NAMESPACE};
 use api_typed::object::ObjectKey;
 use client::InformerFactory;
 use jiff::Timestamp;

@@ -6,7 +6,7 @@ use api::field_error::{ErrorKind, FieldError};
 use api::kind::Kind;
 use api::registry::{Resource, split_api_version};
 use api::status::Status;
-use api_admin::restore::RESTORE;
+use admin_types::restore::RESTORE;
 use api_typed::app::{App, AppSpec, ObjectId, Revision, as_job};
 use api_typed::network_attachment;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! `orlop backup restore-data`: gives claims or an App the data of a backup.
 
 use api::names::is_dns1123_subdomain;
-use api_admin::restore::RestoreLock;
+use admin_types::restore::RestoreLock;
 use backup::Restore;
 use backup_core::data_request::DataRequest;
 use clap::Args;

@@ -326,7 +326,7 @@ impl<'a> Host<'a> {
 
     async fn warn_about_original(&mut self, backup: &Description) -> Result<()> {
         for (name, address) in &backup.servers {
-            let arguments = [self.executable(), address.as_str(), api_admin::CA];
+            let arguments = [self.executable(), address.as_str(), admin_types::CA];
             let output = self.addition.shell.run(GET_CA, &arguments).await?;
             if output.is_success && is_same_cluster(&output.text, &backup.ca) {
                 report!(

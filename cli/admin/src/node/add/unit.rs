@@ -1,6 +1,6 @@
 //! Notices that the systemd unit of a host keeps exiting, so that `node add` does not wait for its timeout.
 
-use api_admin::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
+use admin_types::data_dir::{ADMIN_KUBECONFIG, DATA_DIR};
 use kubectl::error::{Result, message};
 use tokio::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Section about scheduled backups, and the last good backup of each claim.
 
 use api::time::human_duration;
-use api_admin::leader_records::BackupRecord;
+use admin_types::leader_records::BackupRecord;
 use backup_core::{condition, selection};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

@@ -1,7 +1,7 @@
 //! Section about certificates: of the CA, the user, servers and nodes, and of Ingresses and Gateways.
 
-use api_admin::certificates::validity;
-use api_admin::keys::KeyringStatus;
+use admin_types::certificates::validity;
+use admin_types::keys::KeyringStatus;
 use explain_types::{ObjectId, expiry};
 
 use crate::status::observation::{Observation, Reading};

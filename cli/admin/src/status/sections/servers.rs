@@ -1,6 +1,6 @@
 //! Section about the servers: reachability, quorum and fault tolerance.
 
-use api_admin::MemberInfo;
+use admin_types::MemberInfo;
 use explain_types::Verdict;
 
 use crate::status::observation::{Cause, Observation, ReadFailure, Reading};

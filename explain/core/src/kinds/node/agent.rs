@@ -1,7 +1,7 @@
 //! What the agent of a node reports besides its readiness: heartbeats, probes of other nodes, its gateway and its
 //! certificate.
 
-use api_admin::keys::{ANNOTATION, KeyReport};
+use admin_types::keys::{ANNOTATION, KeyReport};
 use api_typed::condition::HasConditions as _;
 use api_typed::heartbeat::MAX_AGE_MILLIS;
 use api_typed::object::Object as _;

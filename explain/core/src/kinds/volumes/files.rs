@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use api_admin::restore::RestoreLock;
+use admin_types::restore::RestoreLock;
 use api_typed::local_volume::{MOVING_FROM, NodeRequests, Space, node_of};
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;

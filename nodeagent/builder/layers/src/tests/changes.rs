@@ -133,7 +133,7 @@ fn packed_layers_unpack_to_the_same_files() {
     );
 
     let unpacked = fixture.layer("");
-    let diff_id = image::unpack::unpack_onto(&archive[..], &unpacked, from_ref(&lower)).unwrap();
+    let diff_id = image_store::unpack::unpack_onto(&archive[..], &unpacked, from_ref(&lower)).unwrap();
     assert_eq!(diff_id, packed.diff_id.to_string());
     assert!(metadata(&unpacked, "h").inode.is_some());
     assert_eq!(metadata(&unpacked, "h").xattrs, metadata(&layer, "h").xattrs);
