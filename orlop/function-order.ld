@@ -1353,7 +1353,7 @@ SECTIONS { .text.used : {
  .text._ZN3std2fs*
  .text._ZN3std4path4Path4join17h*
 )
-*/libcidr_core-*.rlib:*(
+*/libformats-*.rlib:*(
  .text._ZN*
 )
 */libclap_builder-*.rlib:*(
@@ -3022,7 +3022,7 @@ SECTIONS { .text.used : {
  .text._ZN98_$LT$$RF$mut$u20$serde_json..de..Deserializer$LT$R$GT$$u20$as$u20$serde_core..de..Deserializer$GT$15deserialize_str17h*
  .text._ZN98_$LT$alloc..collections..btree..map..BTreeMap$LT$K$C$V$C$A$GT$$u20$as$u20$core..cmp..PartialEq$GT$2eq17h*
  .text._ZN99_$LT$*
- .text._ZN9cidr_core*
+ .text._ZN7formats4cidr*
  .text._ZN9rtnetlink*
 )
 */libpod_network_core-*.rlib:*(
@@ -5376,11 +5376,11 @@ SECTIONS { .text.used : {
  .text._ZN9*
  .text.unlikely._ZN9once_cell4race8once_box16OnceBox$LT$T$GT$4init17h*
 )
-*/libunits_core-*.rlib:*(
- .text._ZN10units_core8duration12compose_unit17h*
- .text._ZN10units_core8duration2*
- .text._ZN10units_core8duration5parse17h*
- .text._ZN10units_core8duration7go_unit17h*
+*/libformats-*.rlib:*(
+ .text._ZN7formats5units8duration12compose_unit17h*
+ .text._ZN7formats5units8duration2*
+ .text._ZN7formats5units8duration5parse17h*
+ .text._ZN7formats5units8duration7go_unit17h*
 )
 */libupgrade-*.rlib:*(
  .text._RNvMs5_NtNtCsjrHSEGnQ3l9_3std2io5errorNtB5_5Error4kind*
@@ -8786,7 +8786,7 @@ SECTIONS { .text.used : {
  .text._ZN6tun_rs8platform5linux7offload29GroFlowTable$LT$K$C$I$C$S$GT$4find17h*
  .text._ZN6tun_rs8platform5linux8checksum*
 )
-*/libunits_core-*.rlib:*(
+*/libformats-*.rlib:*(
  .text._*
 )
 */libupgrade-*.rlib:*(

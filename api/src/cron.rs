@@ -61,7 +61,7 @@ impl Schedule {
     /// Parses a schedule.
     pub fn parse(schedule: &str) -> Result<Self, CronError> {
         if let Some(text) = schedule.strip_prefix("@every ") {
-            let interval = units_core::parse_signed_duration(text).ok_or_else(|| {
+            let interval = formats::units::parse_signed_duration(text).ok_or_else(|| {
                 CronError(format!("failed to parse duration @every {text}: time: invalid duration {text:?}"))
             })?;
             return Ok(Self(Rule::Every(interval.as_secs().max(1))));

@@ -15,7 +15,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
         return Duration::try_from_secs_f64(seconds.abs()).map_err(|_| invalid());
     }
 
-    units_core::parse_compose_duration(text.strip_prefix('-').unwrap_or(text)).ok_or_else(invalid)
+    formats::units::parse_compose_duration(text.strip_prefix('-').unwrap_or(text)).ok_or_else(invalid)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
 use hostnet::NetError;

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::{fs, io};
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use hostnet::netns;
 use hostnet::nfnetlink::{
     NLM_F_ACK, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute, number,

@@ -30,7 +30,7 @@ use self::forwarder::{Flags, Forwarder, Question};
 pub use self::lookup_log::LookupLog;
 use self::query_metrics::Query;
 pub use self::server::{DnsServer, DnsSockets};
-pub use cidr_core::DNS_LISTEN_PORT;
+pub use formats::cidr::DNS_LISTEN_PORT;
 
 type DnsRecord = hickory_server::proto::rr::Record;
 

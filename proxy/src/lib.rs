@@ -33,7 +33,7 @@ use api_typed::load_balancer::is_gateway;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::service_cidr::additional_ranges;
 use arc_swap::ArcSwap;
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
 use client_core::event_correlator::EventType;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::{Object, ObjectKey};
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
 use gateway_core::fragment::Source;

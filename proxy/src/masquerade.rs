@@ -1,6 +1,6 @@
 //! Masquerade rules for a local network whose host runs no service proxy: its packets leave with the host's address.
 
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{self, table_family};
 

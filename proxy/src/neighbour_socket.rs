@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use hostnet::arp::{ArpPacket, ArpSocket};
 use hostnet::ndp::NdpSocket;
 use proxy_core::announcer::{Claim, Mac};

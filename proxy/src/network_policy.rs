@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use api_typed::object::ObjectKey;
 use api_typed::pod_identity::PodIdentity;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use client::disk_cache::DiskCache;
 use client::event_recorder::EventRecorder;
 use client::params::ListParams;

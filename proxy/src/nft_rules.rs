@@ -12,7 +12,7 @@ mod elements;
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use cidr_core::{DNS_LISTEN_PORT, IpFamily, IpNet};
+use formats::cidr::{DNS_LISTEN_PORT, IpFamily, IpNet};
 use hostnet::ipv4::{LOOPBACK, MASQUERADE_MARK};
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::HeaderAddress::{self, Destination, Source};

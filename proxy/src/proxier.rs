@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use cidr_core::{DNS_LISTEN_PORT, IpFamily, IpNet};
+use formats::cidr::{DNS_LISTEN_PORT, IpFamily, IpNet};
 use futures::future::BoxFuture;
 use hostnet::netns;
 use hostnet::nfnetlink::{NetlinkError, Socket};

@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use hostnet::NetError;
 use hostnet::links::Netlink;
 

@@ -184,7 +184,7 @@ fn string<'a>(text: &'a str, schema: SchemaRef<'a>) -> CelValue<'a> {
     let converted = match format {
         Some("date-time") => conversions::timestamp(text).map(CelValue::Timestamp),
         Some("date") => conversions::timestamp(&format!("{text}T00:00:00Z")).map(CelValue::Timestamp),
-        Some("duration") => units_core::parse_signed_duration(text).map(CelValue::Duration),
+        Some("duration") => formats::units::parse_signed_duration(text).map(CelValue::Duration),
         // Error ignored: the value stays a string, and validation reports its format.
         Some("byte") => STANDARD.decode(text).ok().map(CelValue::bytes),
         _ => None,

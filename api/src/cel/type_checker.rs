@@ -214,7 +214,7 @@ impl Checker<'_> {
                     is_valid
                 }
                 ("timestamp", 0) => conversions::timestamp(text).is_some(),
-                ("duration", 0) => units_core::parse_signed_duration(text).is_some(),
+                ("duration", 0) => formats::units::parse_signed_duration(text).is_some(),
                 _ => true,
             };
             if !is_valid {

@@ -28,7 +28,7 @@ pub struct InvalidIdleAfter(String);
 /// # Errors
 /// If it is not a duration in Go's format, or less than a second.
 pub fn parse_idle_after(text: &str) -> Result<Duration, InvalidIdleAfter> {
-    let duration = units_core::parse_duration(text);
+    let duration = formats::units::parse_duration(text);
     duration.filter(|it| it.as_secs() >= 1).ok_or_else(|| InvalidIdleAfter(text.chars().take(40).collect()))
 }
 

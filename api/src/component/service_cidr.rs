@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use cidr_core::IpNet;
+use formats::cidr::IpNet;
 
 use crate::cidr;
 
@@ -24,5 +24,5 @@ pub fn ranges<'a>(cidrs: impl IntoIterator<Item = &'a str>) -> Vec<IpNet> {
 
 /// Returns the address of the cluster DNS in a range of the default ServiceCIDR: the tenth, as with kubeadm.
 pub fn dns_address(range: IpNet) -> Option<IpAddr> {
-    cidr_core::nth(range, 10)
+    formats::cidr::nth(range, 10)
 }

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use kube_derive::CustomResource;
 use serde::{Deserialize, Serialize};
 

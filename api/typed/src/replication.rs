@@ -40,7 +40,7 @@ pub const ASSIGNMENT_PREFIX: &str = "assignment.local.orlop.dev/";
 pub const REPORT_PREFIX: &str = "report.local.orlop.dev/";
 
 /// TCP port on the first address of a node at which it receives the blocks of its replicas.
-pub const PORT: u16 = cidr_core::REPLICATION_PORT;
+pub const PORT: u16 = formats::cidr::REPLICATION_PORT;
 /// Interval between two cuts of a volume.
 pub const CUT_INTERVAL: Duration = Duration::from_secs(3);
 /// Age of its last cut at which a replica is behind.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use k8s_openapi::api::core::v1::Service;
 
 /// Returns the cluster IPs, the primary one first. A headless Service has none.

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use api::component::service_cidr::{self, READY, TERMINATING};
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;

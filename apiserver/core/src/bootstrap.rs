@@ -10,7 +10,7 @@ use api::component::{condition, service_cidr};
 use api::json::fields::items;
 use api::registry::{Resource, ResourceRegistry};
 use bytes::Bytes;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use store_core::{Compare, Condition, KeyValue, Op, Snapshot, Txn};

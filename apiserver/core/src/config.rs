@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use api::component::taints::DEFAULT_TOLERATION_SECONDS;
 use api::rbac::ComponentRole;
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 
 use crate::jwt::SigningKey;
 
@@ -74,7 +74,7 @@ impl ApiServerConfig {
     /// Returns the address of the service `default/kubernetes`: the first of the primary service range.
     pub fn kubernetes_service_ip(&self) -> IpAddr {
         let primary = self.service_cidrs.first().copied().unwrap_or(DEFAULT_SERVICE_CIDR);
-        cidr_core::nth(primary, 1).unwrap_or(primary.network())
+        formats::cidr::nth(primary, 1).unwrap_or(primary.network())
     }
 
     /// Returns the IP families of the cluster, the primary one first.

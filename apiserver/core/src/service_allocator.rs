@@ -14,7 +14,7 @@ use api::field_error::FieldError;
 use api::json::fields::items;
 use api::registry::ResourceRegistry;
 use api::status::Status;
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use store_core::{Compare, Condition, Op, Txn, Value as Stored};
@@ -66,7 +66,7 @@ fn ranges(call: &RequestContext<'_>, family: IpFamily) -> impl Iterator<Item = S
 
 /// Returns the number of addresses that Services can have: all but the first, and in IPv4 the broadcast address.
 fn host_count(range: IpNet) -> u128 {
-    cidr_core::last_offset(range).saturating_sub(IpFamily::V4.has(range).into())
+    formats::cidr::last_offset(range).saturating_sub(IpFamily::V4.has(range).into())
 }
 
 // === impl ServiceRef ===
@@ -266,7 +266,7 @@ impl ServiceAllocation<'_, '_> {
         // A Service keeps its address while the range is being deleted.
         if !self.held.contains(&*String::from_utf8_lossy(&key)) {
             let is_host = |cidr| {
-                cidr_core::offset(cidr, address).is_some_and(|at| (1..=host_count(cidr)).contains(&at))
+                formats::cidr::offset(cidr, address).is_some_and(|at| (1..=host_count(cidr)).contains(&at))
             };
             let Some(range) = ranges(self.call, family).find(|range| is_host(range.cidr)) else {
                 let valid: Vec<String> =
@@ -299,7 +299,7 @@ impl ServiceAllocation<'_, '_> {
         let usable = host_count(range).min(MAX_CANDIDATES as u128) as usize;
         let lower = (usable / 16).clamp(16, 256).min(usable);
         let free = |index: usize| {
-            cidr_core::nth(range, index as u128 + 1).filter(|address| self.is_free(&address_claim(*address)))
+            formats::cidr::nth(range, index as u128 + 1).filter(|address| self.is_free(&address_claim(*address)))
         };
         (0..RANDOM_TRIES)
             .filter(|_| lower < usable)

@@ -34,7 +34,7 @@ pub(crate) fn parse_reachable_ip(address: &str) -> Option<IpAddr> {
             || ip.is_loopback()
             || ip.is_multicast()
             || ip.is_unspecified()
-            || cidr_core::may_be_cloud_metadata(*ip))
+            || formats::cidr::may_be_cloud_metadata(*ip))
     };
     address.parse().ok().filter(usable)
 }

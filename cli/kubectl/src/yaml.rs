@@ -52,7 +52,7 @@ pub fn parse_within(text: &str, max_nodes: usize, max_bytes: usize) -> Result<Ve
         strict_booleans: false,
         with_snippet: false,
     };
-    let documents = yaml_core::parse_documents(text, options).map_err(|error| parse_error(&error))?;
+    let documents = formats::yaml::parse_documents(text, options).map_err(|error| parse_error(&error))?;
     Ok(documents.into_iter().filter(|document| !document.is_null()).collect())
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use e2e::netns;
 use e2e::wait::eventually;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};

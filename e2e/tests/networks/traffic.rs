@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use e2e::netns;
 use e2e::wait::eventually;
 use parking_lot::Mutex;

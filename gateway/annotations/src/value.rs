@@ -187,7 +187,7 @@ pub fn quantity_bytes(text: &str) -> Result<u64, Invalid> {
 /// If it has another form, or a fraction of a millisecond.
 pub fn duration(text: &str) -> Result<Duration, Invalid> {
     let in_seconds = text.parse::<u32>().ok().map(|seconds| Duration::from_secs(seconds.into()));
-    let duration = in_seconds.or_else(|| units_core::parse_duration(text));
+    let duration = in_seconds.or_else(|| formats::units::parse_duration(text));
 
     // The timers of the gateway count milliseconds.
     let duration = duration.filter(|duration| duration.subsec_nanos().is_multiple_of(1_000_000));

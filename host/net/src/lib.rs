@@ -18,7 +18,7 @@ pub mod port_owner;
 pub mod ruleset_monitor;
 pub mod sandbox;
 
-pub use cidr_core::IpFamily;
+pub use formats::cidr::IpFamily;
 pub use ipnet::{IpNet, Ipv4Net};
 
 /// Network operation that failed.

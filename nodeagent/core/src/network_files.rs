@@ -218,7 +218,7 @@ fn is_reachable_from_pods(server: &str, node_dns: IpAddr) -> bool {
     address.is_ipv4() == node_dns.is_ipv4()
         && !address.is_loopback()
         && !address.is_unspecified()
-        && !cidr_core::is_link_local(address)
+        && !formats::cidr::is_link_local(address)
 }
 
 fn append_missing<'a>(list: &mut Vec<String>, items: impl Iterator<Item = &'a String>) {

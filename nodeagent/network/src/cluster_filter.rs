@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use cidr_core::REPLICATION_PORT;
+use formats::cidr::REPLICATION_PORT;
 use hostnet::ipv4::{CLUSTER_MARK, MASQUERADE_MARK};
 use hostnet::links::Link;
 use hostnet::nfnetlink::{NetlinkError, Socket};

@@ -14,7 +14,7 @@ use atomic_file::{Access, Durability};
 use nix::sched::CloneFlags;
 use serde::{Deserialize, Serialize};
 
-use cidr_core::overlap;
+use formats::cidr::overlap;
 use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
 use hostnet::links::{Netlink, VethEnd};
 use hostnet::{IpNet, Ipv4Net, NetError, netns};

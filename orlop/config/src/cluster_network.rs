@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, bail, ensure};
 use admin_types::restored_cluster::{RestoreMode, RestoredCluster};
-use cidr_core::{IpFamily, IpNet, nth, overlap};
+use formats::cidr::{IpFamily, IpNet, nth, overlap};
 use serde::{Deserialize, Serialize};
 
 /// Prefix length of the IPv4 pod CIDR of each node.

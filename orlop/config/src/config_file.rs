@@ -155,7 +155,7 @@ impl ConfigFile {
             Err(error) => return Err(file.error(&format!("cannot read the file: {error}"))),
         };
         // Only the first line of the error: the others quote the file, which may contain a token.
-        let documents = yaml_core::parse_documents(&text, yaml_core::Options::default())
+        let documents = formats::yaml::parse_documents(&text, formats::yaml::Options::default())
             .map_err(|error| file.error(error.to_string().lines().next().unwrap_or_default()))?;
         match &documents[..] {
             [] | [Value::Null] => {}

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, Result, ensure};
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use futures::future::BoxFuture;
 
 /// Address from a documentation range (RFC 5737). A UDP socket connected to it shows the source address of the default
@@ -28,7 +28,7 @@ pub fn default_address(family: IpFamily) -> Option<IpAddr> {
         IpFamily::V4 => DEFAULT_ROUTE_TARGET.into(),
         IpFamily::V6 => (DEFAULT_IPV6_ROUTE_TARGET, DEFAULT_ROUTE_TARGET.1).into(),
     };
-    own_address(target).filter(|address| !cidr_core::is_link_local(*address))
+    own_address(target).filter(|address| !formats::cidr::is_link_local(*address))
 }
 
 /// Parses the value of `--join`: addresses that are separated by commas.

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cidr_core::IpNet;
+use formats::cidr::IpNet;
 use futures::future::BoxFuture;
 use nix::net::if_::InterfaceFlags;
 use serde::{Deserialize, Serialize};
@@ -153,7 +153,7 @@ impl AddressSelector {
         }
         let is_usable = |device: &&DeviceAddress| {
             let is_excluded = policy.excluded.iter().any(|cidr| cidr.contains(&device.ip));
-            !device.ip.is_loopback() && !cidr_core::is_link_local(device.ip) && !is_excluded
+            !device.ip.is_loopback() && !formats::cidr::is_link_local(device.ip) && !is_excluded
         };
         if let Some(device) = sources.filter_map(find).find(is_usable) {
             // A single address may be a floating one. On some clouds, it is the only kind that a host has.

@@ -14,7 +14,7 @@ use api::rbac::ComponentRole;
 use admin_types::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE, SERVER_LEASE};
 use apiserver::pki::CertificateAuthority;
 use apiserver::{Identity, InProcessService, Registry, User};
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use clap::Args;
 use client::core::leader_election::LeaderTerm;
 use client::{Client, InformerFactory};

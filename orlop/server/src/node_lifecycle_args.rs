@@ -52,7 +52,7 @@ impl NodeLifecycleArgs {
 }
 
 fn grace_period(text: &str) -> Result<Duration, &'static str> {
-    let duration = units_core::parse_signed_duration(text)
+    let duration = formats::units::parse_signed_duration(text)
         .ok_or("expected a duration with a unit, such as 40s or 2m")?;
     let duration = Duration::try_from(duration).ok().filter(|duration| *duration >= MIN_GRACE_PERIOD);
     duration.ok_or("must be at least 5s, because one lost connection would otherwise make a node NotReady")

@@ -1,7 +1,7 @@
 //! Flags for the addresses of Services outside the cluster.
 
 use anyhow::{Result, ensure};
-use cidr_core::{IpNet, overlap};
+use formats::cidr::{IpNet, overlap};
 use clap::Args;
 use controller::{AddressRange, LoadBalancerOptions};
 use serde::{Deserialize, Serialize};

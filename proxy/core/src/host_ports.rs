@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use api_typed::pod::is_terminal;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::services::{

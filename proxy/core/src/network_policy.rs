@@ -23,7 +23,7 @@ use std::ops::RangeInclusive;
 use api_typed::component::label_selector;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::pod_identity::PodIdentity;
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use client_core::reflector::Indexer;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;

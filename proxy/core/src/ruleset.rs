@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 
-use cidr_core::IpNet;
+use formats::cidr::IpNet;
 
 use crate::services::{
     ANY_PORT, AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity,

@@ -14,7 +14,7 @@ use api_typed::endpoints::HEADLESS_LABEL;
 use api_typed::load_balancer::{has_local_policy, host_address, is_excluded, node_address};
 use api_typed::object::Object;
 use api_typed::service::{cluster_ips, ip_families};
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 

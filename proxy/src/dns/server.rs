@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use cidr_core::DNS_LISTEN_PORT;
+use formats::cidr::DNS_LISTEN_PORT;
 use futures::future::join_all;
 use hickory_server::Server;
 use hickory_server::net::xfer::Protocol;

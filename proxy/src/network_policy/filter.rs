@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use api_typed::object::ObjectKey;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use hostnet::netns;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::Fingerprint;

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use api_typed::observation::PolicyDrop;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::HeaderAddress::{Destination, Source};
 use hostnet::nftables::{

@@ -1,6 +1,6 @@
 //! Chains that frontends share, and the expressions that the fixed chains use too.
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use hostnet::ipv4::MASQUERADE_MARK;
 use hostnet::nftables::{
     HeaderAddress, NftExpr, NftTransaction, REGISTER, VERDICT, address_registers, load_address, set_mark,

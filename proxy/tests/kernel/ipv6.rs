@@ -1,7 +1,7 @@
 //! IPv6, on a node that has the rules for IPv4 too.
 
 use api_typed::object::ObjectKey;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use preconditions::timeouts::default_timeout;
 use proxy::NeighbourSocket;
 use proxy::network_policy::{LocalPod, PolicyFilter, dropped_packets};

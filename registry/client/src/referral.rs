@@ -50,7 +50,7 @@ pub fn resolve(registry: &Url, sender: &Url, target: &str, tls: Tls) -> Result<U
     let is_local = if is_this_host {
         !is_loopback(registry.authority())
     } else {
-        ip.is_some_and(cidr_core::may_be_cloud_metadata)
+        ip.is_some_and(formats::cidr::may_be_cloud_metadata)
     };
 
     let reason = if tls == Tls::Required && url.scheme() != "https" && url.scheme() != registry.scheme() {

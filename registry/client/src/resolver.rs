@@ -45,7 +45,7 @@ impl Resolver {
         let allows_loopback = self.is_registry_local.get() == Some(&true);
         addresses.retain(|address| {
             let ip = address.ip();
-            !cidr_core::may_be_cloud_metadata(ip) && (allows_loopback || !reaches_this_host(ip))
+            !formats::cidr::may_be_cloud_metadata(ip) && (allows_loopback || !reaches_this_host(ip))
         });
         addresses
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use oci::Digest;
 use serde_json::Value;
-use units_core::format_size;
+use formats::units::format_size;
 
 use crate::node_api::StoredBlob;
 use crate::repository::Replicas;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use oci::{Descriptor, Digest, Manifest, media_type};
-use units_core::format_size;
+use formats::units::format_size;
 
 use crate::image::{BASES, Image, ImageStatus, ManifestEntry};
 use crate::workloads::Use;

@@ -58,7 +58,7 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("duration(string) duration", ONE, |a| {
         let text = text(&a[0])?;
         let error = || EvalError::Other(format!("time: invalid duration {text:?}"));
-        units_core::parse_signed_duration(text).map(CelValue::Duration).ok_or_else(error)
+        formats::units::parse_signed_duration(text).map(CelValue::Duration).ok_or_else(error)
     }),
     ("duration(int) duration", ONE, |a| {
         Ok(CelValue::Duration(SignedDuration::from_nanos(super::int(&a[0])?)))

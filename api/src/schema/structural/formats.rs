@@ -11,7 +11,7 @@ pub(crate) fn has(format: &str, text: &str) -> bool {
         "cidr" => cidr::parse(text).is_some(),
         "date" => text.parse::<jiff::civil::Date>().is_ok() && text.len() == "2006-01-02".len(),
         "datetime" => time::parse(text).is_ok(),
-        "duration" => units_core::parse_signed_duration(text).is_some(),
+        "duration" => formats::units::parse_signed_duration(text).is_some(),
         "email" => is_email_address(text),
         "hostname" => names::dns1123_subdomain(&text.to_ascii_lowercase()).is_empty(),
         "ipv4" => text.parse::<std::net::Ipv4Addr>().is_ok(),

@@ -94,7 +94,7 @@ impl AuditPolicy {
     ///
     /// Returns the first error in the policy.
     pub fn parse(text: &str) -> Result<AuditPolicy, AuditPolicyError> {
-        let mut document: Value = yaml_core::parse(text, yaml_core::Options::default())
+        let mut document: Value = formats::yaml::parse(text, formats::yaml::Options::default())
             .map_err(|error| AuditPolicyError(error.to_string()))?;
         if document["apiVersion"] != API_VERSION || document["kind"] != "Policy" {
             return Err(AuditPolicyError(format!("expected `apiVersion: {API_VERSION}` and `kind: Policy`")));

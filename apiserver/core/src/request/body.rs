@@ -169,12 +169,12 @@ fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
             alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: nodes },
         }
     };
-    let mut parsed = yaml_core::parse(text, options(DuplicateKeyPolicy::Error));
+    let mut parsed = formats::yaml::parse(text, options(DuplicateKeyPolicy::Error));
     if let Err(error) = &parsed
         && matches!(error.without_snippet(), serde_saphyr::Error::DuplicateMappingKey { .. })
     {
         work::charge(bytes.len() * YAML_WORK);
-        parsed = yaml_core::parse(text, options(DuplicateKeyPolicy::LastWins));
+        parsed = formats::yaml::parse(text, options(DuplicateKeyPolicy::LastWins));
         if parsed.is_ok() {
             warnings.extend(document_keys::duplicates(bytes));
         }

@@ -34,7 +34,7 @@ pub(crate) fn check(request: &ParsedRequest) -> Result<(), ApiError> {
 /// Checks the parameter `timeout`. Watches ignore it, and streams pass it on to their backend.
 pub(crate) fn check_timeout(info: &RequestInfo) -> Result<(), ApiError> {
     match values(info, "timeout").next().filter(|_| info.verb != RequestVerb::Watch) {
-        Some(value) if units_core::parse_signed_duration(value).is_none() => Err(errors::bad_request(
+        Some(value) if formats::units::parse_signed_duration(value).is_none() => Err(errors::bad_request(
             &format!("invalid timeout specified in the request URL - time: invalid duration {value:?}"),
         )),
         _ => Ok(()),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use api::field_error::FieldError;
 use api::json::fields::items;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use serde_json::{Map, Value, json};
 
 /// Cluster IP of a headless Service.

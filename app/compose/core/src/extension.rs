@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::quantity::Quantity;
 use api_typed::replication::{FAILOVER_AUTOMATIC, FAILOVER_MANUAL};
 use compose_model::{Service, Value};
-use units_core::parse_compose_duration;
+use formats::units::parse_compose_duration;
 
 use crate::context::{Context, Key, seconds};
 use crate::names;

@@ -7,7 +7,7 @@ use api_typed::app::follow::FollowedTag;
 use compose_model::Service;
 use oci::ImageName;
 use oci::name::{DEFAULT_TAG, HOST};
-use units_core::parse_compose_duration;
+use formats::units::parse_compose_duration;
 
 use crate::context::{Context, Key, seconds};
 use crate::extension::{self, EXTENSION};

@@ -1,6 +1,6 @@
 //! Checks the keys and types of one document, and converts its values to their long, normalized form.
 
-use units_core::{format_duration, parse_compose_duration};
+use formats::units::{format_duration, parse_compose_duration};
 
 use crate::error::{Diagnostic, Result, key_path, suggest};
 use crate::node::{Node, Value};

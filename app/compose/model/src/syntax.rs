@@ -7,7 +7,7 @@ mod ports;
 
 use std::path::Path;
 
-use units_core::parse_compose_duration;
+use formats::units::parse_compose_duration;
 
 pub(crate) use mounts::{device, mount};
 pub(crate) use ports::{ip_address, ports};

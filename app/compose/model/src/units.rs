@@ -2,7 +2,7 @@
 
 /// Parses a size in Docker's syntax, such as `512m`. A whole number without a unit can be negative: -1 means no limit.
 pub fn parse_bytes(text: &str) -> Option<i64> {
-    text.parse().ok().or_else(|| units_core::parse_size(text)?.try_into().ok())
+    text.parse().ok().or_else(|| formats::units::parse_size(text)?.try_into().ok())
 }
 
 /// Readers of the normalized values, for `deserialize_with`.
@@ -24,7 +24,7 @@ pub(crate) mod de {
     }
 
     pub fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-        parsed(from, units_core::parse_compose_duration)
+        parsed(from, formats::units::parse_compose_duration)
     }
 
     pub fn octal<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use cidr_core::{IpFamily, IpNet, overlap};
+use formats::cidr::{IpFamily, IpNet, overlap};
 use clap::Args;
 use kubectl::error::{Result, message};
 use pod_network_core::host_networks::{HostNetwork, find_overlaps};

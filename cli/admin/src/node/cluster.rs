@@ -6,7 +6,7 @@ use admin_types::MemberInfo;
 use admin_types::leader_records::NAMESPACE;
 use admin_types::restored_cluster::{RECORD, RestoredCluster};
 use api_typed::object::Object as _;
-use cidr_core::IpNet;
+use formats::cidr::IpNet;
 use clap::Args;
 use client::params::ListParams;
 use client::{Client, unless_missing};

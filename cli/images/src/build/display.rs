@@ -8,7 +8,7 @@ use build_protocol::{Event, StepId};
 use clap::ValueEnum;
 use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 use kubectl::report;
-use units_core::format_size;
+use formats::units::format_size;
 
 use super::BuiltImage;
 use super::context::Context;

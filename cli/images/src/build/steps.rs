@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use build_protocol::{Event, StepId};
 use kubectl::terminal_text::{StreamFilter, escape_cell};
-use units_core::format_size;
+use formats::units::format_size;
 
 /// Step in which the client reads the context. Those of the node begin at 1.
 pub const CONTEXT_STEP: StepId = 0;

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use kubectl::client_config::CliSession;
 use oci::Platform;
 use serde_json::{Value, json};
-use units_core::format_size;
+use formats::units::format_size;
 
 use super::objects::NamedImage;
 use crate::output::{OutputArgs, Report};

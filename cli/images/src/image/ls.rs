@@ -10,7 +10,7 @@ use kubectl::client_config::CliSession;
 use oci::{Digest, ImageName};
 use registry_core::Image;
 use serde_json::json;
-use units_core::format_size;
+use formats::units::format_size;
 
 use super::objects::{self, Health};
 use crate::output::{OutputArgs, Report, by_digest};

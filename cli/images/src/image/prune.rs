@@ -9,7 +9,7 @@ use http::Method;
 use kubectl::client_config::CliSession;
 use registry_core::Outcome;
 use serde_json::json;
-use units_core::format_size;
+use formats::units::format_size;
 
 use crate::output::{OutputArgs, Report};
 use crate::registry::{call_cluster, response};

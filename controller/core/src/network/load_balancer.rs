@@ -17,7 +17,7 @@ use api_typed::load_balancer::{
     ready_condition,
 };
 use api_typed::object::Object as _;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use gateway_core::ownership::{PORT_CONDITION_PREFIX, port_condition};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use api_typed::load_balancer::{is_excluded, overlay_address};
 use api_typed::node::is_node_ready;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use k8s_openapi::api::core::v1::Node;
 
 /// Returns the type and value of each IP address of a node outside the overlay network. Empty unless the node is ready and

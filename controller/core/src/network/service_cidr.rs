@@ -9,7 +9,7 @@ use api_typed::condition::{self, Condition as _};
 use api_typed::object::Object as _;
 use api_typed::service::cluster_ips;
 use api_typed::service_cidr::{needs_range, ranges, ready_condition, served_ranges};
-use cidr_core::{IpNet, overlap};
+use formats::cidr::{IpNet, overlap};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
 use k8s_openapi::api::networking::v1::ServiceCIDR;

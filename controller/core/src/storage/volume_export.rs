@@ -14,7 +14,7 @@ use api_typed::replication::Record;
 use api_typed::service::cluster_ips;
 use api_typed::shared_volume::{EXPORT, Export, PORT, SERVER_LABEL, SERVER_POD_LABEL, is_shared};
 use api_typed::storage;
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;

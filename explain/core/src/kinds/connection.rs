@@ -11,7 +11,7 @@ use api_typed::gateway_api::{Gateway, HttpRoute};
 use api_typed::object::Object;
 use api_typed::pod::{addresses, is_terminal, node_name};
 use api_typed::service::{cluster_ips, ip_families};
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use controller_core::network_rules::{is_headless, managed_selector, target_port};
 use explain_types::{Finding, Fix, ObjectId, Verdict, Write};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController, Service};

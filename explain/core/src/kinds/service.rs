@@ -14,7 +14,7 @@ use api_typed::load_balancer;
 use api_typed::object::Object;
 use api_typed::pod::{addresses, is_ready, is_terminal};
 use api_typed::service::cluster_ips;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use controller_core::network_rules::{managed_selector, publishes_not_ready};
 use explain_types::{Finding, Fix, ObjectId, Permission, Verdict};
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service, ServicePort};

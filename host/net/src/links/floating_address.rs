@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use cidr_core::IpNet;
+use formats::cidr::IpNet;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};

@@ -323,7 +323,7 @@ impl PodStateMachine {
                 if in_backoff {
                     let message = format!(
                         "back-off {} restarting failed container={} pod={}",
-                        units_core::format_duration(managed.crash_backoff.delay()),
+                        formats::units::format_duration(managed.crash_backoff.delay()),
                         managed.name,
                         pod::full_name(&self.pod)
                     );

@@ -298,7 +298,7 @@ impl PodStateMachine {
                     || format!("Container image \"{name}\" already present on machine and can be accessed by the pod"),
                     |duration| {
                         let in_millis = Duration::new(duration.as_secs(), duration.subsec_millis() * 1_000_000);
-                        let duration = units_core::format_duration(in_millis);
+                        let duration = formats::units::format_duration(in_millis);
                         let size = image.size_bytes;
                         format!(
                             "Successfully pulled image \"{name}\" in {duration} ({duration} including waiting). Image size: {size} bytes."

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use cidr_core::{DNS_LISTEN_PORT, IpFamily};
+use formats::cidr::{DNS_LISTEN_PORT, IpFamily};
 use ipnet::IpNet;
 
 use crate::NetworkConfig;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use cidr_core::overlap;
+use formats::cidr::overlap;
 use ipnet::IpNet;
 
 /// Shortest prefix of a route that counts as a network of the host. VPNs split the default route into shorter ones.

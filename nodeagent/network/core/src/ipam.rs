@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use ipnet::IpNet;
 
 /// Offset of the node's own address in its pod CIDR. Pods get the addresses after it, except the last one, which is the
@@ -36,7 +36,7 @@ pub struct HostLocalIpam {
 /// # Errors
 /// If the CIDR has only one address.
 pub fn node_address(pod_cidr: IpNet) -> Result<IpAddr, Exhausted> {
-    cidr_core::nth(pod_cidr, NODE_OFFSET).ok_or(Exhausted(pod_cidr))
+    formats::cidr::nth(pod_cidr, NODE_OFFSET).ok_or(Exhausted(pod_cidr))
 }
 
 // === impl HostLocalIpam ===
@@ -78,8 +78,8 @@ impl HostLocalIpam {
         reserved: &BTreeSet<IpAddr>,
     ) -> bool {
         let is_free = |(cidr, ip): (&IpNet, &IpAddr)| {
-            let offsets = NODE_OFFSET + 1..cidr_core::last_offset(*cidr);
-            cidr_core::offset(*cidr, *ip).is_some_and(|offset| offsets.contains(&offset))
+            let offsets = NODE_OFFSET + 1..formats::cidr::last_offset(*cidr);
+            formats::cidr::offset(*cidr, *ip).is_some_and(|offset| offsets.contains(&offset))
                 && !self.used.contains_key(ip)
                 && !reserved.contains(ip)
         };
@@ -97,16 +97,16 @@ impl HostLocalIpam {
     /// Returns the address that has been free for the longest time, because other nodes may still attribute a released
     /// address to its former pod. Of those that were never used, it takes the next one after the last allocated one.
     fn next_free(&self, pod_cidr: IpNet, reserved: &BTreeSet<IpAddr>) -> Option<IpAddr> {
-        let offsets = NODE_OFFSET + 1..cidr_core::last_offset(pod_cidr);
+        let offsets = NODE_OFFSET + 1..formats::cidr::last_offset(pod_cidr);
         let pod_offset =
-            |ip: &IpAddr| cidr_core::offset(pod_cidr, *ip).filter(|offset| offsets.contains(offset));
+            |ip: &IpAddr| formats::cidr::offset(pod_cidr, *ip).filter(|offset| offsets.contains(offset));
         let is_free = |ip: &IpAddr| !self.used.contains_key(ip) && !reserved.contains(ip);
         let last = self.last.get(&IpFamily::of(pod_cidr)).and_then(pod_offset);
         let next = last.map_or(offsets.start, |last| last + 1);
         // Each step skips an entry of a map, so the search also ends soon in a network with 2^64 addresses.
         let never_used = (next..offsets.end)
             .chain(offsets.start..next)
-            .filter_map(|offset| cidr_core::nth(pod_cidr, offset))
+            .filter_map(|offset| formats::cidr::nth(pod_cidr, offset))
             .find(|ip| is_free(ip) && !self.released.contains_key(ip));
         never_used.or_else(|| self.first_released(|ip| pod_offset(ip).is_some() && is_free(ip)))
     }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use cidr_core::{IpFamily, overlap};
+use formats::cidr::{IpFamily, overlap};
 use ipnet::IpNet;
 use jiff::Timestamp;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use ipnet::IpNet;
 
 use crate::NetworkConfig;

@@ -159,6 +159,6 @@ fn read_spec(path: &Path) -> io::Result<Value> {
     if path.extension().is_some_and(|it| it == "json") {
         return Ok(serde_json::from_str(&text)?);
     }
-    yaml_core::parse(&text, yaml_core::Options::default())
+    formats::yaml::parse(&text, formats::yaml::Options::default())
         .map_err(|error| io::Error::other(error.without_snippet().to_string()))
 }

@@ -67,7 +67,7 @@ impl DemoCluster {
 
     /// Creates all objects of a manifest.
     pub async fn create(&self, manifest: &str) -> Result<()> {
-        let documents = yaml_core::parse_documents(manifest, yaml_core::Options::default())
+        let documents = formats::yaml::parse_documents(manifest, formats::yaml::Options::default())
             .map_err(|error| anyhow!("invalid manifest: {error}"))?;
         for document in documents.iter().filter(|document| !document.is_null()) {
             let text = |field: &str| document[field].as_str().unwrap_or_default();

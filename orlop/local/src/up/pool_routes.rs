@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
-use cidr_core::{IpNet, overlap};
+use formats::cidr::{IpNet, overlap};
 use hostnet::links::Netlink;
 use pod_network::local_network::LocalNetwork;
 

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use api_typed::load_balancer::has_local_policy;
 use api_typed::object::Object as _;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use gateway_core::fragment::{Address, Attachment, Fragment, Host, ServicePort, Source};
 use gateway_core::model::{self, Backend, IpNet, StreamRoute, VirtualHost};
 use k8s_openapi::api::core::v1::Service;

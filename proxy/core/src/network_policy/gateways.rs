@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use api_typed::load_balancer::node_address;
 use api_typed::object::Object;
-use cidr_core::{IpFamily, IpNet, nth};
+use formats::cidr::{IpFamily, IpNet, nth};
 use k8s_openapi::api::core::v1::Node;
 
 /// Namespace of the pod that a gateway counts as.

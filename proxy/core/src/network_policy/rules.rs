@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use api_typed::component::label_selector;
 use api_typed::object::Object;
 use api_typed::pod_identity::{NamedPort, PodIdentity, PodIdentityFields};
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

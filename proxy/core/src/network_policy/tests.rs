@@ -314,7 +314,7 @@ proptest! {
                 }
             }
         }
-        let number = |address: &IpAddr| cidr_core::offset(IpNet::default(), *address).unwrap();
+        let number = |address: &IpAddr| formats::cidr::offset(IpNet::default(), *address).unwrap();
         // The kernel rejects other ranges.
         for set in ruleset.sets.values() {
             if let Set::Ranges(ranges) = set {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 
 use super::{ANY_PORT, Backend, LocalNode, addresses, port_number};
@@ -96,7 +96,7 @@ impl<'a> PortEndpoints<'a> {
         let mut backends = BTreeMap::new();
         for (endpoint, port) in self.endpoints.iter().filter(|(endpoint, _)| matches(endpoint)) {
             // The API refuses only link-local addresses, as in Kubernetes.
-            let is_usable = |it: &IpAddr| self.family.has(*it) && !cidr_core::may_be_cloud_metadata(*it);
+            let is_usable = |it: &IpAddr| self.family.has(*it) && !formats::cidr::may_be_cloud_metadata(*it);
             for address in addresses(endpoint.addresses.iter()).filter(is_usable) {
                 let backend = Backend { address, port: *port, is_local: is_on(endpoint, self.node) };
                 backends.insert((address, port), backend);

@@ -7,7 +7,7 @@ use api_typed::load_balancer::{
     AddressSource, assigned_ports, has_local_policy, ingress, ingress_address, is_gateway, is_load_balancer,
 };
 use api_typed::object::Object;
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use gateway_core::addresses::{self, SOURCE_RANGES_ANNOTATION};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};

@@ -6,7 +6,7 @@
 
 use std::net::Ipv4Addr;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use k8s_openapi::api::core::v1::Service;
 
 use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number};

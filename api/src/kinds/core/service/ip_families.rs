@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 
 use crate::kinds::prelude::*;
 

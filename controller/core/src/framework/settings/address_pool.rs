@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use ipnet::{Ipv4Subnets, Ipv6Subnets};
 
 /// Consecutive addresses of one family, written as `FIRST-LAST`, as a CIDR, or as one address.
@@ -40,7 +40,7 @@ impl AddressRange {
 
     /// Returns the addresses that can be allocated, in ascending order.
     pub(crate) fn addresses(self) -> impl Iterator<Item = IpAddr> {
-        let all = |network| (0..=u128::MAX).map_while(move |offset| cidr_core::nth(network, offset));
+        let all = |network| (0..=u128::MAX).map_while(move |offset| formats::cidr::nth(network, offset));
         self.networks().into_iter().flat_map(all).filter(move |address| self.contains(*address))
     }
 

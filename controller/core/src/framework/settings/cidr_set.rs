@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 
 /// Network that is divided into subnets of equal size.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
@@ -56,7 +56,7 @@ impl CidrSet {
     /// Returns the subnet with this index, which is below [`Self::subnet_count`], in CIDR notation.
     pub fn subnet(&self, index: u64) -> String {
         let offset = u128::from(index).checked_shl(self.subnet_bits()).unwrap_or(0);
-        let address = cidr_core::nth(self.network, offset).unwrap_or(self.network.network());
+        let address = formats::cidr::nth(self.network, offset).unwrap_or(self.network.network());
         format!("{address}/{}", self.subnet_prefix)
     }
 
@@ -66,7 +66,7 @@ impl CidrSet {
         if !self.network.contains(&cidr) {
             return None;
         }
-        let offset = cidr_core::offset(self.network, cidr.network())?;
+        let offset = formats::cidr::offset(self.network, cidr.network())?;
         let start = u64::try_from(offset.checked_shr(self.subnet_bits()).unwrap_or(0)).ok()?;
         let count = 1u64.checked_shl(u32::from(self.subnet_prefix.saturating_sub(cidr.prefix_len())))?;
         Some(start..start.saturating_add(count))
@@ -74,7 +74,7 @@ impl CidrSet {
 
     /// Whether the network has addresses in common with `other`.
     pub fn overlaps(&self, other: IpNet) -> bool {
-        cidr_core::overlap(self.network, other)
+        formats::cidr::overlap(self.network, other)
     }
 
     /// Returns the number of address bits within a subnet.

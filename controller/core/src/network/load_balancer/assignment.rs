@@ -9,7 +9,7 @@ use api_typed::load_balancer::{
 };
 use api_typed::object::Object as _;
 use api_typed::service::ip_families;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;

@@ -275,7 +275,7 @@ fn resource_sample<'v>(
     let selected = containers.filter(|each| container.is_none_or(|name| each["name"] == name));
     let value = sum(selected.map(|each| &each["usage"][resource]))?;
     let end: Timestamp = item["timestamp"].as_str()?.parse().ok()?;
-    let window = units_core::parse_signed_duration(item["window"].as_str()?)?;
+    let window = formats::units::parse_signed_duration(item["window"].as_str()?)?;
     let cpu_since = end.checked_sub(window).ok().filter(|_| resource == "cpu");
     Some((item["metadata"]["name"].as_str()?, Sample { value, cpu_since }))
 }

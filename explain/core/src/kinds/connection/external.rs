@@ -8,7 +8,7 @@ use api_typed::load_balancer::{self, has_local_policy, node_address};
 use api_typed::object::Object;
 use api_typed::pod::node_name;
 use api_typed::service::ip_families;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod, Service, ServicePort};
 use proxy_core::network_policy::Direction;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api_typed::object::Object;
 use api_typed::observation::PolicyDrop;
 use api_typed::pod::{addresses, is_terminal};
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::NetworkPolicy;

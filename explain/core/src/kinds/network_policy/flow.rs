@@ -9,7 +9,7 @@ use api_typed::json::{FromJson, ToJson};
 use api_typed::object::Object;
 use api_typed::pod::{addresses, node_name};
 use api_typed::pod_identity::PodIdentity;
-use cidr_core::{IpFamily, IpNet};
+use formats::cidr::{IpFamily, IpNet};
 use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;

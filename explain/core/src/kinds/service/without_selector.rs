@@ -7,7 +7,7 @@ use api::selector::LabelSelector;
 use api_typed::load_balancer;
 use api_typed::node::HOLLOW_RUNTIME;
 use api_typed::object::Object;
-use cidr_core::IpFamily;
+use formats::cidr::IpFamily;
 use explain_types::{Finding, Fix, ObjectId};
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};

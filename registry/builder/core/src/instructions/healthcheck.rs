@@ -63,7 +63,7 @@ fn with_flags(test: Vec<String>, flags: &Flags<'_>) -> Result<HealthConfig, Plan
 /// Returns the value of a flag in nanoseconds.
 fn duration(flags: &Flags<'_>, name: &str) -> Result<i64, PlanError> {
     let text = flags.value(name)?;
-    match units_core::parse_duration(&text).and_then(|duration| i64::try_from(duration.as_nanos()).ok()) {
+    match formats::units::parse_duration(&text).and_then(|duration| i64::try_from(duration.as_nanos()).ok()) {
         Some(nanoseconds @ (0 | MILLISECOND..)) => Ok(nanoseconds),
         _ if text.is_empty() => Ok(0),
         _ => refuse!("invalid --{name}={text}: expected a duration of at least 1ms, such as 30s or 1m30s"),
@@ -71,5 +71,5 @@ fn duration(flags: &Flags<'_>, name: &str) -> Result<i64, PlanError> {
 }
 
 fn format_nanoseconds(nanoseconds: i64) -> String {
-    units_core::format_duration(Duration::from_nanos(nanoseconds.unsigned_abs()))
+    formats::units::format_duration(Duration::from_nanos(nanoseconds.unsigned_abs()))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use units_core::parse_size;
+use formats::units::parse_size;
 
 use super::check_from;
 use crate::chmod::parse_octal;

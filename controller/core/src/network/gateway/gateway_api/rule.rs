@@ -346,6 +346,6 @@ fn retry(spec: &RetrySpec) -> Result<Retry, RuleError> {
 
 fn duration(text: Option<&str>) -> Result<Option<Duration>, RuleError> {
     let parse =
-        |text: &str| units_core::parse_duration(text).ok_or_else(|| RuleError::Duration(text.to_owned()));
+        |text: &str| formats::units::parse_duration(text).ok_or_else(|| RuleError::Duration(text.to_owned()));
     text.map(parse).transpose()
 }
